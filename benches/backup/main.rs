@@ -1,11 +1,13 @@
 //! Measures archiving and restores beside pgBackRest by hand, a backup beside `pg_basebackup`, a very long archive, and
 //! what the archive costs a switchover.
 //!
-//! `SCALE` (135, about 2 GB) is that of pgbench, `SEGMENTS` (5000000) the length of the long archive, and `RUNS` (10) the
-//! number of switchovers of each kind; 0 omits a part. The exit code is 1 if a limit is missed.
+//! `SCALE` (135, about 2 GB) is that of pgbench, `SEGMENTS` (5000000) the length of the long archive, `RUNS` (10) the
+//! number of switchovers of each kind, and `PUSHES` (30) that of the segments with one store and with two; 0 omits a part.
+//! The exit code is 1 if a limit is missed.
 
 mod by_hand;
 mod long_archive;
+mod second_store;
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -149,10 +151,12 @@ async fn hanging_archive(runs: u64) -> Result<bool> {
 async fn main() -> Result<ExitCode> {
     let (scale, runs) = (number_from_env("SCALE", 135)?, number_from_env("RUNS", 10)?);
     let segments = number_from_env("SEGMENTS", 5_000_000)?;
+    let pushes = number_from_env("PUSHES", 30)?;
     let holds = [
         scale == 0 || Box::pin(data(scale)).await?,
         segments == 0 || long_archive::run(&start(1, true).await?, segments)?,
         runs == 0 || hanging_archive(runs).await?,
+        pushes == 0 || second_store::run(pushes).await?,
     ];
     Ok(if holds.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }

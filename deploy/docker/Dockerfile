@@ -53,7 +53,7 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
     cp "$sample.dpkg" /usr/share/postgresql/postgresql.conf.sample; \
     ln -s ../postgresql.conf.sample "$sample"; \
     install -d /docker-entrypoint-initdb.d /etc/howdah; \
-    install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/run/postgresql /backups /howdah-secrets
+    install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/run/postgresql /backups /second-backups /howdah-secrets
 
 LABEL org.opencontainers.image.title=Howdah org.opencontainers.image.licenses=Apache-2.0 \
     org.opencontainers.image.description="PostgreSQL $PG_MAJOR with automatic failover"

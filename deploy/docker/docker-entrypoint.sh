@@ -80,7 +80,7 @@ fi
 file=/etc/howdah/howdah.yml
 # If the configuration names another user, the volumes are that user's.
 if [[ $EUID = 0 && "$1 $2" =~ ^howdah\ (run|proxy)$ && ${HOWDAH_USER:-postgres} = postgres ]] && ! grep -qrs ^user: $file; then
-  take_directories /var/lib/postgresql /var/run/postgresql /backups /howdah-secrets "$POSTGRES_INITDB_WALDIR"
+  take_directories /var/lib/postgresql /var/run/postgresql /backups /second-backups /howdah-secrets "$POSTGRES_INITDB_WALDIR"
   # Howdah also writes beside the data directory, which is then in a volume, or in a new directory.
   parent=$(dirname "$PGDATA")
   if [[ $parent = /?* ]] && { [ ! -e "$parent" ] || mountpoint -q "$parent"; }; then

@@ -116,7 +116,11 @@ backup:
   # With AES256, the cluster generates a key, unless encryptionKey names one. `howdah backup key` prints it.
   encryption: none
   encryptionKey: {}
+  # A second store, with its own values from destinationPath to s3Credentials. It inherits the schedules and retentionPolicy,
+  # unless it sets them, too.
+  second: {}
   # A new release begins with the data of this archive, which `howdah backup list` names.
+  # With storeAsOf, a bucket with versions is read as it was at that time.
   bootstrap: { archive: "", time: latest }
 
 monitoring:

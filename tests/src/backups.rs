@@ -41,7 +41,13 @@ pub fn install(cluster: &Cluster, pgbackrest: &str) -> Result<PathBuf> {
         "{pgbackrest} does not exist; run `tools/needs backups new-pgbackrest`"
     );
     let script = format!(
-        "#!/bin/sh\nfor word; do\n  while [ -e \"{}/hold.$word\" ]; do sleep 0.05; done\ndone\nPGBACKREST_JOB_RETRY=0 exec {pgbackrest} \"$@\"\n",
+        r#"#!/bin/sh
+for word; do
+  while [ -e "{0}/hold.$word" ]; do sleep 0.05; done
+done
+case $1 in --config=*/second/*) ;; *) [ "$2" = server ] || [ ! -e "{0}/silence" ] || flock -s "{0}/silence" true ;; esac
+PGBACKREST_JOB_RETRY=0 exec {pgbackrest} "$@"
+"#,
         cluster.test_env.dir.display()
     );
     let program = cluster.test_env.dir.join("pgbackrest");
@@ -86,23 +92,29 @@ impl Drop for Hold {
     }
 }
 
+/// Until the result is dropped, each command for the first store hangs without any activity, as on a lost NFS server.
+pub fn silence_first_store(cluster: &Cluster) -> Result<fs::File> {
+    let file = fs::File::open(private_file(cluster, "silence", "", 0o600)?)?;
+    file.lock()?;
+    Ok(file)
+}
+
 /// The output of `howdah backup list`.
 pub fn list(cluster: &Cluster) -> Result<Value> {
     Ok(serde_json::from_str(&cluster.howdah(&["backup", "list", "-o", "json"])?)?)
 }
 
-/// Waits until the archive has a backup of the present history, and no task runs.
+/// Waits until each store has a backup of the present history, and no task runs.
 pub async fn backed_up(cluster: &Cluster) -> Result<Value> {
     wait_for("a backup", || async {
         let list = list(cluster)?;
         let last =
             list["tasks"].as_array().and_then(|it| it.last()).context("no task has begun")?;
-        ensure!(
-            last["done"] == true
-                && last["what"] != "restore"
-                && list["recoverable_since"].is_string(),
-            "{list:#}"
-        );
+        let is_recoverable = [&list]
+            .into_iter()
+            .chain(list.get("second"))
+            .all(|store| store["recoverable_since"].is_string());
+        ensure!(last["done"] == true && last["what"] != "restore" && is_recoverable, "{list:#}");
         Ok(list)
     })
     .await
@@ -133,23 +145,28 @@ pub struct S3 {
 }
 
 impl S3 {
-    fn port(cluster: &Cluster) -> u16 {
+    pub fn port(cluster: &Cluster) -> u16 {
         cluster.test_env.port + 39
     }
 
-    pub async fn start(cluster: &Cluster) -> Result<Self> {
-        let (dir, address) = (&cluster.test_env.dir, format!("127.0.0.1:{}", Self::port(cluster)));
-        let (bucket, tls) = (dir.join("s3/pg"), dir.join("s3-tls"));
-        fs::create_dir_all(&bucket)?;
+    pub fn certificate(cluster: &Cluster) -> Result<howdah_pki::Paths> {
+        let (env, tls) = (&cluster.test_env, cluster.test_env.dir.join("s3-tls"));
         keys::issue(
-            &keys::authority(dir)?,
+            &keys::authority(&env.dir)?,
             Role::Member,
             "s3",
             &["127.0.0.1"],
             &tls,
-            cluster.test_env.user,
+            env.user,
         )?;
-        let (mut command, tls) = (Command::new(RCLONE), keys::paths(&tls));
+        Ok(keys::paths(&tls))
+    }
+
+    pub async fn start(cluster: &Cluster) -> Result<Self> {
+        let (dir, address) = (&cluster.test_env.dir, format!("127.0.0.1:{}", Self::port(cluster)));
+        let bucket = dir.join("s3/pg");
+        fs::create_dir_all(&bucket)?;
+        let (mut command, tls) = (Command::new(RCLONE), Self::certificate(cluster)?);
         command
             .args(["serve", "s3", "--config=", "--addr", &address, "--auth-key"])
             .arg(format!("key,{SECRET}"));

@@ -53,17 +53,17 @@ pub fn prepare(config: &Config, major: u32) -> Result<(), DirectoryError> {
     let parent = data_dir.parent().unwrap_or(data_dir);
     let mut dirs = vec![(parent, "the member's files"), (raft_dir, "the replicated log")];
     let is_local = |store: &Store| matches!(store, Store::Directory { host, .. } if host.as_ref().is_none_or(|it| *it == config.name));
-    let backups = config
-        .backup
-        .as_ref()
-        .filter(|it| is_local(&it.store) && config.container == Container::Image);
-    dirs.extend(backups.map(|it| (Path::new(&it.path), "the backups")));
+    let stores = config.backup.iter().flat_map(|backup| backup.stores());
+    let backups: Vec<&Path> = stores
+        .filter(|it| is_local(&it.store) && config.container == Container::Image)
+        .map(|it| Path::new(&it.path))
+        .collect();
+    dirs.extend(backups.iter().map(|dir| (*dir, "the backups")));
     let checked =
         dirs.iter().try_for_each(|(dir, contents)| check_persistent(config, dir, contents));
     let mut written = vec![parent, data_dir, raft_dir];
     // A member that has data must run even if its backups fail.
-    written
-        .extend(backups.filter(|_| data_major(data_dir).is_none()).map(|it| Path::new(&it.path)));
+    written.extend(backups.iter().filter(|_| data_major(data_dir).is_none()));
     match checked.and_then(|()| written.into_iter().try_for_each(check_writable)) {
         // On a machine, a volume can still be mounted or repaired, and the member may be needed for the majority.
         Err(why) if !config.container.is_some() => tracing::warn!("{why}"),

@@ -69,10 +69,9 @@ impl Branch {
         })
     }
 
-    /// The branch on which the cluster has written last. A history file is archived only when its timeline is in use.
+    /// The branch on which the cluster has written last.
     pub async fn newest(engine: &impl Engine, contents: &Contents) -> Result<Self> {
-        Self::of(engine, contents, contents.history_files.last().copied().unwrap_or(Timeline(1)))
-            .await
+        Self::of(engine, contents, contents.newest_timeline()).await
     }
 
     /// The branch that was current at this time.

@@ -1,6 +1,7 @@
 //! The store of backups and WAL, the recovery of data from it, and the tasks that archive, back up and restore.
 
 pub mod branches;
+pub mod choice;
 pub mod drill;
 pub mod forecast;
 pub mod pgbackrest;
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
 use howdah_core::cluster::backup::catalog::{Backup, Catalog};
+use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::{Position, Timeline};
 use howdah_postgres::local::RequestError;
 
@@ -68,7 +70,20 @@ pub struct Contents {
     /// It has no segments unless [`Engine::contents`] has returned it.
     pub catalog: Catalog,
     pub history_files: BTreeSet<Timeline>,
+    /// The timelines of the cluster's present history according to its log; empty if the log is not available.
+    pub own_history: Vec<Timeline>,
     pub segment_size: u64,
+}
+
+impl Contents {
+    /// The timeline on which the cluster has archived last. A history file is archived only when its timeline is in use, but
+    /// a copy of the cluster can have added a higher one.
+    pub fn newest_timeline(&self) -> Timeline {
+        let is_own = |timeline: &&Timeline| {
+            self.own_history.is_empty() || self.own_history.contains(timeline)
+        };
+        self.history_files.iter().rfind(is_own).copied().unwrap_or(Timeline(1))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +96,8 @@ pub struct Tablespace {
 #[derive(Clone, Debug)]
 pub struct Remote {
     pub address: HostPort,
+    /// What that member calls the store.
+    pub store: StoreName,
     pub data_dir: PathBuf,
     pub postgres_port: u16,
 }
@@ -149,6 +166,14 @@ pub trait Engine: Sync {
 /// The directory for the engine's configuration, the scripts and temporary files.
 pub fn work_dir(data_dir: &Path) -> PathBuf {
     howdah_postgres::SideFile::Backup.path(data_dir)
+}
+
+/// The directory for the configuration, the locks and the temporary files of one store.
+pub fn store_dir(data_dir: &Path, store: StoreName) -> PathBuf {
+    match store {
+        StoreName::First => work_dir(data_dir),
+        StoreName::Second => work_dir(data_dir).join("second"),
+    }
 }
 
 /// The name of the file of the segment that begins at this position.

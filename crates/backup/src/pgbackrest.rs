@@ -3,6 +3,7 @@
 mod config;
 mod info;
 pub mod messages;
+mod places;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,11 +12,12 @@ use std::time::Duration;
 pub use config::Local;
 use howdah_core::Timeline;
 use howdah_core::cluster::backup::catalog::{Backup, Flaw};
+use howdah_core::cluster::backup::stores::StoreName;
 use howdah_postgres::tool::{Tool, ToolError};
 use howdah_postgres::{files, history, session};
 use messages::Messages;
 
-use crate::{BackupError, BackupOrder, Contents, Engine, OnPercent, Result, Tablespace, work_dir};
+use crate::{BackupError, BackupOrder, Contents, Engine, OnPercent, Result, Tablespace, store_dir};
 
 /// How long a command that transfers single files or lists may make no progress. Those that take hours have several
 /// processes, which pgBackRest watches itself.
@@ -27,6 +29,7 @@ const DUPLICATE: i32 = 45;
 /// The exit code if the archive lacks a file.
 const NOT_FOUND: i32 = 1;
 
+#[derive(Clone)]
 pub struct PgBackRest {
     program: PathBuf,
     config: PathBuf,
@@ -34,25 +37,27 @@ pub struct PgBackRest {
     stanza: String,
     /// `None` if another process has written the configuration file. The archive can then only be read.
     local: Option<Local>,
+    /// The bucket is read as it was at this time.
+    as_of: Option<jiff::Timestamp>,
 }
 
-fn config_file(data_dir: &Path) -> PathBuf {
-    work_dir(data_dir).join("pgbackrest.conf")
+pub(crate) fn config_file(data_dir: &Path, store: StoreName) -> PathBuf {
+    store_dir(data_dir, store).join("pgbackrest.conf")
 }
 
-fn source_config_file(data_dir: &Path) -> PathBuf {
-    config_file(data_dir).with_extension("source.conf")
+fn source_config_file(data_dir: &Path, store: StoreName) -> PathBuf {
+    config_file(data_dir, store).with_extension("source.conf")
 }
 
 /// A command that fetches a WAL file from the cluster's own archive. It gets the data directory, the file's name and its
 /// destination, and exits with 1 if the archive does not have the file.
 pub fn own_fetch_command(program: &Path, data_dir: &Path) -> Vec<String> {
-    fetch_command(program, &config_file(data_dir))
+    fetch_command(program, &config_file(data_dir, StoreName::First))
 }
 
 /// Like [`own_fetch_command`], for the archive of [`PgBackRest::other_archive`].
 pub fn source_fetch_command(program: &Path, data_dir: &Path) -> Vec<String> {
-    fetch_command(program, &source_config_file(data_dir))
+    fetch_command(program, &source_config_file(data_dir, StoreName::First))
 }
 
 fn fetch_command(program: &Path, config: &Path) -> Vec<String> {
@@ -67,8 +72,13 @@ fn fetch_command(program: &Path, config: &Path) -> Vec<String> {
 pub async fn try_out(program: &Path, data_dir: &Path, empty: &Path) -> Result<()> {
     let config = empty.join("pgbackrest.conf");
     files::overwrite(&config, b"[global]\nlog-level-file=off\nlog-level-console=off\nlog-level-stderr=warn\nlog-timestamp=n\n", 0o600)?;
-    let engine =
-        PgBackRest { program: program.to_owned(), config, stanza: "trial".to_owned(), local: None };
+    let engine = PgBackRest {
+        program: program.to_owned(),
+        config,
+        stanza: "trial".to_owned(),
+        local: None,
+        as_of: None,
+    };
     let tool = engine.command("stanza-create").arg("--no-online").path_arg("--pg1-path", data_dir);
     let tool = tool
         .path_arg("--repo1-path", &empty.join("store"))
@@ -79,13 +89,13 @@ pub async fn try_out(program: &Path, data_dir: &Path, empty: &Path) -> Result<()
 impl PgBackRest {
     /// Writes the configuration file for the cluster's own archive.
     pub fn new(stanza: &str, local: Local) -> Result<Self> {
-        let config = config_file(&local.data_dir);
+        let config = config_file(&local.data_dir, local.backup.name);
         Self::with_file(stanza, local, config)
     }
 
     /// The cluster's own archive, as the agent of the member with this data directory has configured it.
-    pub fn of_member(program: &Path, data_dir: &Path) -> Result<Self> {
-        let config = config_file(data_dir);
+    pub fn of_member(program: &Path, data_dir: &Path, store: StoreName) -> Result<Self> {
+        let config = config_file(data_dir, store);
         let text = String::from_utf8(files::read_if_there(&config)?.unwrap_or_default());
         let stanza =
             text.ok().and_then(|it| Some(it.lines().next()?.strip_prefix("# ")?.to_owned()));
@@ -93,19 +103,24 @@ impl PgBackRest {
             let config = config.display();
             BackupError(format!("{config} does not exist; start Howdah on this member once"))
         })?;
-        Ok(Self { program: program.to_owned(), config, stanza, local: None })
+        Ok(Self { program: program.to_owned(), config, stanza, local: None, as_of: None })
     }
 
     /// The same store, with the archive of another cluster.
     pub fn other_archive(&self, stanza: &str) -> Result<Self> {
         let local = self.local()?;
-        Self::with_file(stanza, local.clone(), source_config_file(&local.data_dir))
+        let config = source_config_file(&local.data_dir, local.backup.name);
+        Ok(Self { as_of: self.as_of, ..Self::with_file(stanza, local.clone(), config)? })
     }
 
     fn with_file(stanza: &str, local: Local, config: PathBuf) -> Result<Self> {
         files::write_if_changed(&config, local.render(stanza)?.as_bytes(), 0o600)?;
         let (program, stanza) = (local.backup.program.clone(), stanza.to_owned());
-        Ok(Self { program, config, stanza, local: Some(local) })
+        Ok(Self { program, config, stanza, local: Some(local), as_of: None })
+    }
+
+    pub fn archive_name(&self) -> &str {
+        &self.stanza
     }
 
     fn local(&self) -> Result<&Local> {
@@ -113,7 +128,9 @@ impl PgBackRest {
     }
 
     fn tool(&self) -> Tool {
-        Tool::at(self.program.clone()).path_arg("--config", &self.config)
+        let tool = Tool::at(self.program.clone()).path_arg("--config", &self.config);
+        let Some(time) = self.as_of else { return tool };
+        tool.arg("--repo=1").arg(format!("--repo-target-time={}", time.strftime("%F %T+00")))
     }
 
     fn command(&self, name: &str) -> Tool {

@@ -96,6 +96,7 @@ impl Plan {
             target: self.target.clone(),
             backup: self.backup.label.clone(),
             timeline: self.path.timeline,
+            needs_all_wal: false,
             must_reach: if self.target == Target::Latest { last } else { Lsn(0) },
         }
     }

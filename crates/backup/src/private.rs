@@ -1,10 +1,12 @@
 //! A private server with restored data. It has only a socket in its directory, and reaches no other system.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use howdah_config::Config;
+use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_core::{Lsn, Timeline};
 use howdah_postgres::files::{self, IoContext as _};
@@ -15,9 +17,10 @@ use howdah_postgres::tool::Tool;
 use jiff::Timestamp;
 
 use crate::branches::Branch;
-use crate::forecast::{Forecast, forecast};
+use crate::choice::{self, Offer, Planner};
+use crate::forecast::Forecast;
 use crate::pgbackrest::PgBackRest;
-use crate::plan::{self, Plan, Request};
+use crate::plan::{Plan, Request};
 use crate::progress::Meter;
 use crate::recovery::{Room, Route, Site, Until, wal_sizes};
 use crate::worker::store;
@@ -124,44 +127,61 @@ pub fn data_dir(root: &Path) -> PathBuf {
 /// A restore that a user runs beside a member, without its agent.
 pub struct PrivateRestore<'a> {
     config: &'a Config,
-    engine: PgBackRest,
     install: Install,
-    pub plan: Plan,
-    pub forecast: Forecast,
+    pub offer: Offer<'a>,
 }
 
-fn site<'a>(
-    (config, engine, install): (&'a Config, &'a PgBackRest, &'a Install),
-    meter: &'a Meter<'a>,
-) -> Site<'a, PgBackRest> {
-    let jobs = config.backup.as_ref().map_or(1, |it| it.jobs);
-    Site { engine, install, data_dir: &config.postgresql.data_dir, jobs, meter }
+/// Which stores a private restore reads, and what the cluster's log says about them if a member has answered.
+#[derive(Default)]
+pub struct Sources {
+    /// The name of a store; empty for the best one.
+    pub store: String,
+    /// A bucket is read as it was at this time.
+    pub as_of: Option<Timestamp>,
+    /// For each destination, the position up to which its archive is complete.
+    pub archived_until: BTreeMap<String, Lsn>,
+    pub own_history: Vec<Timeline>,
+}
+
+impl Sources {
+    async fn offer<'s>(&self, planner: &Planner<'_>, store: &'s BackupConfig) -> Result<Offer<'s>> {
+        if self.as_of.is_some() && store.is_directory() {
+            return Err(BackupError(
+                "--store-as-of applies only to a bucket with versions".to_owned(),
+            ));
+        }
+        let engine = PgBackRest::of_member(&store.program, planner.data_dir, store.name)?
+            .at_time(self.as_of)
+            .await?;
+        let mut contents = engine.contents().await?;
+        contents.own_history.clone_from(&self.own_history);
+        let newest = Branch::newest(&engine, &contents).await?.path;
+        contents.catalog.archived_until =
+            self.archived_until.get(&store.destination).map(|lsn| newest.segment(*lsn));
+        planner.offer(store, engine, &contents).await
+    }
 }
 
 impl<'a> PrivateRestore<'a> {
-    /// `archived_until` is the position in the cluster's log, if a member has answered.
-    pub async fn plan(
-        config: &'a Config,
-        request: Request,
-        archived_until: Option<Lsn>,
-    ) -> Result<Self> {
+    pub async fn plan(config: &'a Config, request: &Request, sources: &Sources) -> Result<Self> {
         let install = Install::find(Some(&config.postgresql.bin_dir), None);
         let install = install.map_err(|why| BackupError(why.to_string()))?;
-        let program = &store::configured(config)?.program;
-        let engine = PgBackRest::of_member(program, &config.postgresql.data_dir)?;
-        let mut contents = engine.contents().await?;
-        let newest = Branch::newest(&engine, &contents).await?.path;
-        contents.catalog.archived_until = archived_until.map(|lsn| newest.segment(lsn));
-        let plan = plan::plan(&engine, &contents, request, "--accept-gap").await?;
-        let meter = Meter::new(|_| ());
-        let forecast =
-            forecast(&site((config, &engine, &install), &meter), &plan, &contents.catalog).await?;
-        Ok(Self { config, engine, install, plan, forecast })
+        let (backup, data_dir) = (store::configured(config)?, &config.postgresql.data_dir);
+        let planner = Planner { install: &install, data_dir, request, accept_gap: "--accept-gap" };
+        let stores = choice::named(backup, &sources.store)?;
+        let offer =
+            choice::offers(&stores, |store| sources.offer(&planner, store)).await?.remove(0);
+        // No data is replaced, so the user who names a store gets what that store has.
+        if let Some(archived) = sources.archived_until.values().max().filter(|_| stores.len() > 1) {
+            planner.require_wal_until(&offer, *archived)?;
+        }
+        Ok(Self { config, install, offer })
     }
 
     /// Restores the data, and starts the server, which outlives this process. Returns the last commit that was replayed.
     pub async fn start(&self, root: &Path, meter: &Meter<'_>) -> Result<Option<Timestamp>> {
-        check_space(root, &self.plan, &self.forecast)?;
+        let Offer { store, engine, plan, forecast, .. } = &self.offer;
+        check_space(root, plan, forecast)?;
         let make_private = || {
             create_dir(root)?;
             // The server trusts each client.
@@ -171,8 +191,14 @@ impl<'a> PrivateRestore<'a> {
         make_private().map_err(|why: BackupError| {
             BackupError(format!("{why}; choose a new directory, or one of PostgreSQL's user"))
         })?;
-        let site = site((self.config, &self.engine, &self.install), meter);
-        let last_commit = restore(&site, &self.plan, (root, root)).await?;
+        let site = Site {
+            engine,
+            install: &self.install,
+            data_dir: &self.config.postgresql.data_dir,
+            jobs: store.jobs,
+            meter,
+        };
+        let last_commit = restore(&site, plan, (root, root)).await?;
         let (dir, log) = (data_dir(root), root.join("postgresql.log"));
         Tool::new(&self.install, "initdb").arg("--sync-only").arg(&dir).run(|_| ()).await?;
         // pg_ctl passes its paths to a shell, so they are relative.

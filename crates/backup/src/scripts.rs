@@ -6,17 +6,22 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use howdah_core::Position;
+use howdah_core::cluster::backup::Archive;
+use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_postgres::files;
 
+use crate::pgbackrest::config_file;
 use crate::{Result, create_dir, file_name, work_dir};
 
 const PROGRESS: &str = "archived";
+const STORES: &str = "stores";
 
 pub fn install(data_dir: &Path) -> Result<()> {
     let dir = work_dir(data_dir);
     create_dir(&dir)?;
     files::write_if_changed(&dir.join("wait.sh"), include_bytes!("scripts/wait.sh"), 0o600)?;
+    files::write_if_changed(&dir.join("stores.sh"), include_bytes!("scripts/stores.sh"), 0o600)?;
     files::write_if_changed(&dir.join("fetch.sh"), include_bytes!("scripts/fetch.sh"), 0o600)?;
     Ok(())
 }
@@ -66,6 +71,28 @@ pub fn write_history(file: &Path, path: &WalPath) -> Result<()> {
     let _ = writeln!(text, "{:08X} {:X}", path.timeline.0, i64::MAX);
     files::write_if_changed(file, text.as_bytes(), 0o600)?;
     Ok(())
+}
+
+/// Sets the order in which [`fetch_from_stores`] asks the stores.
+pub fn write_stores(data_dir: &Path, stores: &[(StoreName, Archive)]) -> Result<()> {
+    let mut text = String::new();
+    for (nth, (store, archive)) in stores.iter().enumerate() {
+        let end = match nth {
+            0 => format!("{:X}", i64::MAX),
+            _ => file_name(archive.next, archive.segment_size).split_off(8),
+        };
+        let _ = writeln!(text, "{end} {}", config_file(data_dir, *store).display());
+    }
+    files::write_if_changed(&work_dir(data_dir).join(STORES), text.as_bytes(), 0o600)?;
+    Ok(())
+}
+
+/// Like [`own_fetch_command`](crate::pgbackrest::own_fetch_command), for two stores.
+pub fn fetch_from_stores(program: &Path, data_dir: &Path) -> Vec<String> {
+    let dir = work_dir(data_dir);
+    [Path::new("sh"), &dir.join("stores.sh"), &dir.join(STORES), program]
+        .map(|word| word.to_string_lossy().into_owned())
+        .into()
 }
 
 /// The command of a standby. `history` is written by [`write_history`], and `fetch` is an
@@ -132,6 +159,26 @@ mod tests {
             ("0000000B0000000100000009", 127),
         ] {
             assert_eq!(run(&dir, &archive_command(&dir), file), Some(code), "{file}");
+        }
+    }
+
+    #[test]
+    fn the_other_store_is_asked_only_for_segments_that_it_has() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, program) = (data_dir(root.path()), root.path().join("program"));
+        files::overwrite(&program, b"#!/bin/sh\n[ \"$2\" = --stanza=behind ]\n", 0o700).unwrap();
+        for name in ["ahead", "behind"] {
+            std::fs::write(dir.join(name), format!("# {name}\n")).unwrap();
+        }
+        let list = format!("FFFF {0}/ahead\n5 {0}/behind\n", dir.display());
+        std::fs::write(work_dir(&dir).join(STORES), list).unwrap();
+        let command = follow_command(&fetch_from_stores(&program, &dir));
+        for (file, code) in [
+            ("000000010000000000000004", 0),
+            ("000000010000000000000005", 1),
+            ("00000002.history", 1),
+        ] {
+            assert_eq!(run(&dir, &command, file), Some(code), "{file}");
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod calendar;
 mod options;
+mod second;
 mod store;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,8 @@ use std::time::Duration;
 pub(crate) use calendar::read_cluster_wide;
 pub use calendar::{Calendar, Schedule};
 use howdah_core::cluster::backup::Target;
+use howdah_core::cluster::backup::stores::StoreName;
+use howdah_core::cluster::settings::BackupSettings;
 use howdah_core::{MemberName, Settings};
 use jiff::Timestamp;
 use store::word;
@@ -23,8 +26,11 @@ use crate::{Config, HostPort, Secret, password};
 /// Parameters that Howdah sets for its archive.
 pub(crate) const PARAMETERS: [&str; 3] = ["archive_command", "archive_library", "archive_mode"];
 
+/// The settings for one store. Those of the first store contain those of the second.
 #[derive(Clone, Debug)]
 pub struct BackupConfig {
+    pub name: StoreName,
+    pub second: Option<Box<BackupConfig>>,
     /// Identifies the store: `destination_path`, and where it is.
     pub destination: String,
     pub store: Store,
@@ -35,6 +41,8 @@ pub struct BackupConfig {
     /// The bucket or the account is a part of the path, not of the host name.
     pub has_path_style: bool,
     own_calendar: Calendar,
+    /// The keys of the calendar that `backup.second` sets itself.
+    calendar_of_store: BackupSettings,
     /// Further options of pgBackRest. Some are secrets.
     pub options: BTreeMap<String, Secret>,
     pub prefers_standby: bool,
@@ -57,11 +65,26 @@ pub struct FirstData {
     pub archive: Option<String>,
     pub target: Target,
     pub accept_gap: bool,
+    /// The bucket is read as it was at this time.
+    pub store_as_of: Option<Timestamp>,
     /// The cluster is a standby cluster that follows the archive.
     pub follow: bool,
 }
 
 impl BackupConfig {
+    pub fn stores(&self) -> impl Iterator<Item = &Self> {
+        [self].into_iter().chain(self.second.as_deref())
+    }
+
+    /// The path of this store's section.
+    pub fn section(&self) -> &'static str {
+        if self.name == StoreName::First { "backup" } else { "backup.second" }
+    }
+
+    pub fn is_directory(&self) -> bool {
+        matches!(self.store, Store::Directory { .. })
+    }
+
     pub fn follows_archive(&self) -> bool {
         self.first_data.as_ref().is_some_and(|it| it.follow)
     }
@@ -71,9 +94,10 @@ impl BackupConfig {
         if let Store::Directory { host, .. } = &self.store { host.as_ref() } else { None }
     }
 
-    /// The schedules and the retention. Those in the cluster-wide settings override this member's.
+    /// The schedules and the retention. Those in the cluster-wide settings override this member's, except
+    /// those in `backup.second`.
     pub fn calendar(&self, settings: &Settings) -> Calendar {
-        self.own_calendar.overridden_by(&settings.backup)
+        self.own_calendar.overridden_by(&settings.backup).overridden_by(&self.calendar_of_store)
     }
 }
 
@@ -82,13 +106,30 @@ pub(super) fn read(top: &Section<'_>) -> Option<BackupConfig> {
         return None;
     }
     let section = top.section("backup");
-    let (own_calendar, options) = (calendar::read(&section), options::read(&section));
-    let (written, endpoint) = (section.value::<String>("destination_path"), endpoint(&section));
-    let (store, path) = store::read(&section, &written)?;
+    let mut first = read_store(&section, &section, calendar::read(&section))?;
+    first.first_data = section.has("bootstrap").then(|| first_data(top));
+    if section.has("second") {
+        first.second = second::read(&section, &first).map(Box::new);
+    }
+    Some(first)
+}
+
+/// `section` describes the store, and `common` has the keys that apply to all stores.
+fn read_store(
+    section: &Section<'_>,
+    common: &Section<'_>,
+    own_calendar: Option<Calendar>,
+) -> Option<BackupConfig> {
+    let options = options::read(section);
+    let (written, endpoint) = (section.text("destination_path")?, endpoint(section));
+    let (store, path) = store::read(section, &written)?;
     let style: String = section.value("uri_style");
     let place = section.get::<String>("host").or(endpoint.as_ref().map(HostPort::to_string));
-    let (is_encrypted, key) = encryption(&section);
+    let (is_encrypted, key) = encryption(section, common);
     Some(BackupConfig {
+        name: StoreName::First,
+        second: None,
+        calendar_of_store: BackupSettings::default(),
         destination: format!(
             "{}{}",
             written.trim_end_matches('/'),
@@ -100,24 +141,26 @@ pub(super) fn read(top: &Section<'_>) -> Option<BackupConfig> {
         endpoint,
         endpoint_ca: section.get("endpoint_ca"),
         options,
-        prefers_standby: section.value::<String>("target") != "primary",
-        compression: section.value("compression"),
+        prefers_standby: common.value::<String>("target") != "primary",
+        compression: common.value("compression"),
         is_encrypted,
         key,
-        jobs: section.value("jobs"),
-        archive_timeout: section.value("archive_timeout"),
-        use_for_copies: Some(section.value::<String>("use_for_copies"))
+        jobs: common.value("jobs"),
+        archive_timeout: common.value("archive_timeout"),
+        use_for_copies: Some(common.value::<String>("use_for_copies"))
             .filter(|it| it != "auto")
             .map(|it| it == "always"),
-        port: section.value("port"),
-        program: section.value::<String>("program").into(),
-        first_data: section.has("bootstrap").then(|| first_data(top)),
+        port: common.value("port"),
+        program: common.value::<String>("program").into(),
+        first_data: None,
         own_calendar: own_calendar?,
     })
 }
 
-fn encryption(section: &Section<'_>) -> (bool, Option<Secret>) {
-    let is_encrypted = section.value::<String>("encryption") != "none";
+fn encryption(section: &Section<'_>, common: &Section<'_>) -> (bool, Option<Secret>) {
+    let is_encrypted = if section.has("encryption") { section } else { common }
+        .value::<String>("encryption")
+        != "none";
     if !is_encrypted && section.has("encryption_key_file") {
         section.error(
             "encryption_key_file",
@@ -174,7 +217,28 @@ fn first_data(top: &Section<'_>) -> FirstData {
     if follow && time.is_some() {
         section.error("time", "cannot be combined with `follow`", "remove one of them");
     }
-    FirstData { archive, target, accept_gap: section.value("accept_gap"), follow }
+    FirstData {
+        archive,
+        target,
+        accept_gap: section.value("accept_gap"),
+        store_as_of: store_as_of(&section, follow),
+        follow,
+    }
+}
+
+fn store_as_of(bootstrap: &Section<'_>, follow: bool) -> Option<Timestamp> {
+    let text = bootstrap.text("store_as_of")?;
+    if follow {
+        bootstrap.error("store_as_of", "cannot be combined with `follow`", "remove one of them");
+    }
+    let invalid = |_| {
+        bootstrap.error(
+            "store_as_of",
+            format!("invalid time `{text}`"),
+            "write for example 2030-05-01T02:00:00Z",
+        )
+    };
+    text.parse().map_err(invalid).ok()
 }
 
 /// Checks the rules that concern other sections.
@@ -192,6 +256,21 @@ pub(super) fn check(top: &Section<'_>, config: &Config) {
             "remove one of them",
         );
     }
+    let has_time = backup.first_data.as_ref().is_some_and(|it| it.store_as_of.is_some());
+    if has_time && backup.stores().all(BackupConfig::is_directory) {
+        section.section("bootstrap").error(
+            "store_as_of",
+            "applies only to a bucket with versions",
+            "remove it",
+        );
+    }
+    check_store(&section, backup, config);
+    if let Some(second) = &backup.second {
+        check_store(&section.section("second"), second, config);
+    }
+}
+
+fn check_store(section: &Section<'_>, backup: &BackupConfig, config: &Config) {
     if backup.host().is_some() && config.tls.is_none() {
         section.error("host", "requires certificates", "set `raft.password` or `tls`");
     }
@@ -203,9 +282,10 @@ pub(super) fn check(top: &Section<'_>, config: &Config) {
             "mount the directory on all members and remove this key, or move the data",
         );
     }
-    let is_directory = matches!(backup.store, Store::Directory { .. });
     let others = [&config.postgresql.data_dir, &config.raft.data_dir];
-    if is_directory && others.iter().any(|dir| crate::paths::nested(dir, Path::new(&backup.path))) {
+    if backup.is_directory()
+        && others.iter().any(|dir| crate::paths::nested(dir, Path::new(&backup.path)))
+    {
         let what = "overlaps postgresql.data_dir or raft.data_dir";
         section.error(
             "destination_path",

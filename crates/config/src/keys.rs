@@ -134,14 +134,17 @@ pub fn is_secret(path: &str) -> bool {
         name.rsplit(['-', '_']).next().is_some_and(|it| ["key", "secret", "token"].contains(&it))
     };
     path.rsplit('.').next() == Some("password")
-        || path.strip_prefix("backup.options.").is_some_and(is_secret_option)
+        || ["backup.options.", "backup.second.options."]
+            .iter()
+            .any(|group| path.strip_prefix(group).is_some_and(is_secret_option))
 }
 
 /// Finds a key by its last part, if only one section has it.
 pub(super) fn in_another_section(key: &str) -> Option<&'static str> {
     let in_section =
         |known: &&Key| known.path.rsplit_once('.').is_some_and(|(_, last)| last == key);
-    let mut found = KEYS.iter().filter(in_section);
+    let mut found =
+        KEYS.iter().filter(in_section).filter(|known| !known.path.starts_with("backup.second."));
     let first = found.next()?;
     found.next().is_none().then_some(first.path)
 }

@@ -14,7 +14,7 @@ proxy: {read_write: '127.0.0.1:3'}
 pgbouncer: {addresses: ['127.0.0.1:4']}
 vip: {address: '10.0.0.9/24', interface: eth0}
 tls: {ca: /t/ca.crt, cert: /t/tls.crt, key: /t/tls.key, ca_key: /t/ca.key}
-backup: {bootstrap: {}}
+backup: {bootstrap: {}, second: {destination_path: /second}}
 drills: {switchover: '0 10 * * 2'}
 postgresql:
   data_dir: /d
@@ -50,9 +50,8 @@ fn each_key_of_the_schema_is_read() {
             Ok(config) => config.values.0.get(&path).is_some_and(|it| it.contains("unusual")),
             Err(error) => error.to_string().contains(&path),
         };
-        let is_of_other_store = path.contains("_credentials.")
-            || path.starts_with("backup.s3_")
-            || path == "backup.region";
+        let is_of_other_store =
+            path.contains("_credentials.") || path.contains(".s3_") || path.ends_with(".region");
         let is_only_checked = ["log.mode", "bootstrap.dcs.slots.NAME", "postgresql.basebackup"];
         assert!(is_read || is_of_other_store || is_only_checked.contains(&key.path), "{path}");
     }

@@ -206,6 +206,12 @@ fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
 }
 
+#[test]
+fn no_segment_is_released_that_no_store_has() {
+    let Totals { situations, .. } = run_all(&Settings::default(), Sim::with_stores);
+    assert!(seeds().count() <= 100 || situations.contains_key("the store gets a gap"));
+}
+
 fn upgrades_lose_no_commit(settings: &Settings, prepare: fn(Sim) -> Sim) {
     let Totals { changes, .. } = run_all(settings, prepare);
     let count = |kind| changes.get(kind).copied().unwrap_or(0);

@@ -211,6 +211,7 @@ fn no_candidate(it: &mut Situation) {
 fn back_up(it: &mut Situation, hours_ago: u64) {
     let at = it.ago(hours_ago * 3_600_000);
     let run = Run {
+        store: None,
         id: 1,
         task: BACKUP,
         runner: "n3".into(),

@@ -37,28 +37,45 @@ pgbouncer: { addresses: ["/run/postgresql:6432"] }
 {{- with .Values.backup }}
 {{- if .destinationPath }}
 backup:
-  destination_path: {{ toJson .destinationPath }}
+  {{- include "howdah.store" (list . "") | nindent 2 }}
   compression: {{ .compression }}
   encryption: {{ .encryption }}
-  {{- with .endpointURL }}
-  endpoint_url: {{ toJson . }}
-  {{- end }}
-  {{- with .region }}
-  region: {{ toJson . }}
-  {{- end }}
-  {{- if .endpointCA }}
-  endpoint_ca: /run/secrets/howdah/endpointCA
-  {{- end }}
   {{- if .encryptionKey }}
   encryption_key_file: /run/secrets/howdah/encryptionKey
   {{- end }}
-  {{- if .s3Credentials.inheritFromIAMRole }}
-  s3_credentials: { inherit_from_iam_role: true }
-  {{- else if .s3Credentials.accessKeyId }}
-  s3_credentials:
-    access_key_id_file: /run/secrets/howdah/s3Credentials.accessKeyId
-    secret_access_key_file: /run/secrets/howdah/s3Credentials.secretAccessKey
+  {{- with .second }}
+  second:
+    {{- include "howdah.store" (list . "second.") | nindent 4 }}
+    {{- range $key, $value := dict "schedule" .schedule "full_schedule" .fullSchedule "drill" .drill "retention_policy" .retentionPolicy }}
+    {{- if $value }}
+    {{ $key }}: {{ toJson $value }}
+    {{- end }}
+    {{- end }}
   {{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The address and the credentials of a store. It takes the store's values, and the prefix of its files. */}}
+{{- define "howdah.store" -}}
+{{- $files := print "/run/secrets/howdah/" (last .) }}
+{{- with first . -}}
+destination_path: {{ toJson .destinationPath }}
+{{- with .endpointURL }}
+endpoint_url: {{ toJson . }}
+{{- end }}
+{{- with .region }}
+region: {{ toJson . }}
+{{- end }}
+{{- if .endpointCA }}
+endpoint_ca: {{ $files }}endpointCA
+{{- end }}
+{{- if (.s3Credentials).inheritFromIAMRole }}
+s3_credentials: { inherit_from_iam_role: true }
+{{- else if (.s3Credentials).accessKeyId }}
+s3_credentials:
+  access_key_id_file: {{ $files }}s3Credentials.accessKeyId
+  secret_access_key_file: {{ $files }}s3Credentials.secretAccessKey
 {{- end }}
 {{- end }}
 {{- end }}
@@ -99,7 +116,9 @@ backup:
 {{- end }}
 {{- $config := dict "raft" (dict "members" (concat $members ((.Values.site).peers | default list))) }}
 {{- if .Values.backup.bootstrap.archive }}
-  {{- $_ := set $config "backup" (dict "bootstrap" .Values.backup.bootstrap) }}
+  {{- $bootstrap := omit .Values.backup.bootstrap "storeAsOf" }}
+  {{- with .Values.backup.bootstrap.storeAsOf }}{{ $_ := set $bootstrap "store_as_of" . }}{{ end }}
+  {{- $_ := set $config "backup" (dict "bootstrap" $bootstrap) }}
 {{- end }}
 {{- toPrettyJson $config }}
 {{- end }}

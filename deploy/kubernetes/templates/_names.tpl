@@ -101,10 +101,12 @@ The leader reads those with a `role` from the API, so that a new role needs no n
   {{- $_ := set $all "standbyOf" (dict "value" "standbyOf.existingSecret" "name" . "key" "password") }}
 {{- end }}
 {{- if $v.backup.destinationPath }}
-  {{- $s3 := $v.backup.s3Credentials }}
-  {{- range $file, $it := dict "endpointCA" $v.backup.endpointCA "encryptionKey" $v.backup.encryptionKey
-    "s3Credentials.accessKeyId" $s3.accessKeyId "s3Credentials.secretAccessKey" $s3.secretAccessKey }}
-    {{- if $it }}{{ $_ := set $all $file (merge (dict "value" (print "backup." $file)) $it) }}{{ end }}
+  {{- range $prefix, $store := dict "" $v.backup "second." ($v.backup.second | default dict) }}
+    {{- $s3 := $store.s3Credentials | default dict }}
+    {{- range $key, $it := dict "endpointCA" $store.endpointCA "encryptionKey" $store.encryptionKey
+      "s3Credentials.accessKeyId" $s3.accessKeyId "s3Credentials.secretAccessKey" $s3.secretAccessKey }}
+      {{- if $it }}{{ $_ := set $all (print $prefix $key) (merge (dict "value" (print "backup." $prefix $key)) $it) }}{{ end }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- toJson $all }}

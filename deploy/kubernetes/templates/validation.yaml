@@ -34,9 +34,22 @@
   {{- end }}
 {{- end }}
 {{- with $v.backup }}
-  {{- $hasKey := and .s3Credentials.accessKeyId .s3Credentials.secretAccessKey }}
-  {{- if and (hasPrefix "s3://" .destinationPath) (eq (empty $hasKey) (not .s3Credentials.inheritFromIAMRole)) }}
-    {{- fail "backup.s3Credentials needs either accessKeyId and secretAccessKey, or inheritFromIAMRole" }}
+  {{- range $path, $store := dict "backup" . "backup.second" (.second | default dict) }}
+    {{- $s3 := $store.s3Credentials | default dict }}
+    {{- $hasKey := and $s3.accessKeyId $s3.secretAccessKey }}
+    {{- if and (hasPrefix "s3://" ($store.destinationPath | default "")) (eq (empty $hasKey) (not $s3.inheritFromIAMRole)) }}
+      {{- fail (print $path ".s3Credentials needs either accessKeyId and secretAccessKey, or inheritFromIAMRole") }}
+    {{- end }}
+  {{- end }}
+  {{- if .second }}
+    {{- if not (and .destinationPath .second.destinationPath) }}
+      {{- fail "backup.second needs both backup.destinationPath and backup.second.destinationPath" }}
+    {{- end }}
+    {{- $one := print (trimSuffix "/" (.endpointURL | default "")) (clean .destinationPath) "/" }}
+    {{- $other := print (trimSuffix "/" (.second.endpointURL | default "")) (clean .second.destinationPath) "/" }}
+    {{- if or (hasPrefix $one $other) (hasPrefix $other $one) }}
+      {{- fail "backup.second.destinationPath overlaps backup.destinationPath; choose another bucket or path" }}
+    {{- end }}
   {{- end }}
   {{- if and .bootstrap.archive (not .destinationPath) }}
     {{- fail "backup.bootstrap needs the backup.destinationPath that contains the archive" }}

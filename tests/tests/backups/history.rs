@@ -10,7 +10,10 @@ use howdah_tests::seeded_rng::{SeededRng, number};
 use howdah_tests::{Cluster, Options, check_speed};
 use nix::sys::signal::Signal;
 
-use super::{options, sql, start};
+use super::{
+    ROWS, SEGMENTS, cluster_with, files, insert, insert_in_segments, options, query_private_server,
+    restore, sql, start,
+};
 use crate::ordinary::superuser_gets;
 
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(6);
@@ -131,4 +134,28 @@ async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_secon
     backups::backed_up(&new).await?;
     old.passed();
     new.check_logs()
+}
+
+/// The files are those that `howdah recover` leaves if it is run on a member that is only cut off.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_timeline_of_a_copy_is_reported_and_never_restored() -> Result<()> {
+    let cluster = cluster_with("foreign", 1, &[]).await?;
+    let segment = files(&backups::directory(&cluster), SEGMENTS)?.pop().context("no segment")?;
+    let dir = segment.ancestors().nth(2).context("no archive")?;
+    let fork = format!("1\t{}\ttest\n", sql(&cluster, "SELECT pg_current_wal_lsn()").await?);
+    for number in 2..=18 {
+        let text = if number == 18 { &fork } else { "# This timeline is not in use.\n" };
+        std::fs::write(dir.join(format!("{number:08X}.history")), text)?;
+    }
+    insert(&cluster, 1).await?;
+    ensure!(query_private_server(&cluster, &["--latest"], ROWS)? == "1");
+    cluster.howdah(&["backup", "drill"])?;
+    cluster.wait_for_problem(0, "has written timeline 18").await?;
+    cluster.fence_via(0, "n1", true).await?;
+    cluster.fence_via(0, "n1", false).await?;
+    insert_in_segments(&cluster, 2..=2).await?;
+    cluster.howdah(&["backup", "run"])?;
+    cluster.wait_for_no_problem(0).await?;
+    restore(&cluster, &["--latest"], "1 2").await?;
+    cluster.check_logs()
 }

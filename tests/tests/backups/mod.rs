@@ -2,11 +2,13 @@
 
 mod archive;
 mod history;
+mod locked;
 mod proofs;
 mod restore;
 mod schedules;
 mod stores;
 mod tasks;
+mod two_stores;
 mod worst_day;
 
 use std::path::{Path, PathBuf};

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use howdah_backup::BackupError;
 use howdah_backup::worker::{choose_runner, store, why_standby_cannot_back_up};
+use howdah_backup::{BackupError, choice};
+use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{self, BackupCommand, BackupConflict, Done, Task};
@@ -42,34 +43,61 @@ pub(crate) async fn run<P: Perform<Error = OperationError>>(
 }
 
 pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsResponse, Status> {
-    let (config, state) = (node.configured(), node.state());
-    let (backup, backups) = (store::configured(&config).map_err(refused)?, &state.backups);
-    let (waiting_segments, facts) =
-        node.with_view(|view| (view.waiting_segments(), view.backup_facts()));
-    let tasks = backups.results.iter().map(BackupTask::from);
-    let running = backups.running.as_ref().map(|run| running(run, facts.get(&run.runner)));
+    let config = node.configured();
+    let first = store::configured(&config).map_err(refused)?;
+    let of_second =
+        async { Some(Box::new(list_store(node, first.second.as_ref()?, tasks_only).await)) };
+    let (response, second) = tokio::join!(list_store(node, first, tasks_only), of_second);
+    let (state, facts) = (node.state(), node.with_view(|view| view.backup_facts()));
+    let backups = &state.backups;
+    let tasks = backups.results.iter().map(|ended| with_store(ended.into(), &ended.run, &state));
+    let running = backups
+        .running
+        .as_ref()
+        .map(|run| with_store(running(run, facts.get(&run.runner)), run, &state));
     let with_previous_data = facts.into_iter().filter(|(_, it)| it.has_previous_data);
+    Ok(BackupsResponse {
+        tasks: tasks.chain(running).collect(),
+        previous_data_on: with_previous_data.map(|(name, _)| name.0).collect(),
+        timelines: store::own_history(&state).into_iter().map(|timeline| timeline.0).collect(),
+        second,
+        ..response
+    })
+}
+
+fn with_store(task: BackupTask, run: &backup::Run, state: &ClusterState) -> BackupTask {
+    BackupTask {
+        destination: run
+            .store
+            .clone()
+            .filter(|_| state.backups.has_two_stores())
+            .unwrap_or_default(),
+        ..task
+    }
+}
+
+async fn list_store(node: &NodeHandle, backup: &BackupConfig, tasks_only: bool) -> BackupsResponse {
+    let state = node.state();
     let mut response = BackupsResponse {
         destination: backup.destination.clone(),
         archive: store::archive_name(&state),
         old_archive: store::old_archive_name(&state).unwrap_or_default(),
-        waiting_segments,
+        waiting_segments: node.with_view(|view| view.waiting_segments()),
         next_backup_ms: backup
             .calendar(&state.settings)
             .next_backup(clock::wall())
             .unwrap_or_default()
             .0,
-        tasks: tasks.chain(running).collect(),
-        previous_data_on: with_previous_data.map(|(name, _)| name.0).collect(),
         ..BackupsResponse::default()
     };
-    let Some((archive, path)) = store::archive(backup, &state) else { return Ok(response) };
+    let Some((archive, path)) = store::archive(backup, &state) else { return response };
     (response.archived_lsn, response.archived_at_ms) = (archive.next.lsn.0, archive.archived_at.0);
+    response.waiting_segments = node.with_view(|view| view.segments_waiting_for(&archive));
     response.recoverable_since_ms = archive.recoverable_since.unwrap_or_default().0;
     if tasks_only {
-        return Ok(response);
+        return response;
     }
-    match async { store::contents(node, &store::engine(node, 0)?).await }.await {
+    match async { store::contents(node, backup, &store::engine(node, backup, 0)?).await }.await {
         Ok(contents) => {
             response.recoverable_since_ms =
                 contents.catalog.recoverable_since(&path).unwrap_or_default().0;
@@ -77,7 +105,7 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
         }
         Err(BackupError(why)) => response.store_error = why,
     }
-    Ok(response)
+    response
 }
 
 fn running(run: &backup::Run, of_runner: Option<&BackupFacts>) -> BackupTask {
@@ -112,18 +140,40 @@ fn listed(catalog: &Catalog, path: &WalPath, state: &ClusterState) -> Vec<contro
     all.collect()
 }
 
+/// The store with this name or, if the name is empty, the first one that works.
+pub(super) fn store_for_task<'a>(
+    node: &'a NodeHandle,
+    name: &str,
+) -> Result<&'a BackupConfig, Status> {
+    let stores = store::configured(&node.config)
+        .and_then(|backup| choice::named(backup, name))
+        .map_err(refused)?;
+    let works = |store: &&&BackupConfig| {
+        node.with_view(|view| {
+            view.state
+                .backups
+                .archive_in(Some(&store.destination))
+                .is_some_and(|archive| view.store_works(archive))
+        })
+    };
+    Ok(stores.iter().find(works).unwrap_or(&stores[0]))
+}
+
 /// Begins a task of an operator.
 pub(crate) struct BeginTask {
     pub task: Task,
     pub runner: MemberName,
     pub epoch: Epoch,
+    /// The destination of its store.
+    pub destination: String,
 }
 
 impl BeginTask {
     pub fn requested(node: &NodeHandle, request: &StartBackupTaskRequest) -> Result<Self, Status> {
         let (config, state) = (node.configured(), node.state());
-        let backup = store::configured(&config).map_err(refused)?;
-        let needs_full = state.backups.archive.as_ref().is_some_and(|it| it.needs_backup);
+        let backup = store_for_task(node, &request.store)?;
+        let needs_full =
+            state.backups.archive_in(Some(&backup.destination)).is_some_and(|it| it.needs_backup);
         let task = match request.task.as_str() {
             "full" | "incremental" => Task::Backup { full: request.task == "full" || needs_full },
             "verify" => Task::Verify,
@@ -154,7 +204,7 @@ impl BeginTask {
                 )));
             }
         }
-        Ok(Self { task, runner, epoch: state.epoch() })
+        Ok(Self { task, runner, epoch: state.epoch(), destination: backup.destination.clone() })
     }
 }
 
@@ -168,10 +218,11 @@ impl Perform for BeginTask {
     }
 
     async fn perform(self, run: &Run) -> Result<BackupTask, OperationError> {
-        let Self { task, runner, epoch } = self;
+        let Self { task, runner, epoch, destination } = self;
+        let store = run.node.state().store_for_log(&destination);
         let (id, at) = (run.node.state().backups.begun.saturating_add(1), clock::wall());
-        let begun = backup::Run { id, task, runner, epoch, at, slot: None, attempt: 0 };
-        let shown = BackupTask::from(&begun);
+        let begun = backup::Run { id, task, runner, epoch, at, slot: None, attempt: 0, store };
+        let shown = with_store(BackupTask::from(&begun), &begun, &run.node.state());
         run.apply(BackupCommand::Begin(begun)).await?;
         Ok(shown)
     }
@@ -189,8 +240,9 @@ pub(super) async fn key(
     caller: &Caller,
 ) -> Result<BackupKeyResponse, Status> {
     let config = node.configured();
-    let key =
-        store::configured(&config).and_then(|it| store::key(it, &node.state())).map_err(refused)?;
+    let first = store::configured(&config).map_err(refused)?;
+    let encrypted = first.stores().find(|store| store.is_encrypted).unwrap_or(first);
+    let key = store::key(encrypted, &node.state()).map_err(refused)?;
     let key = key.ok_or_else(|| refused("the backups are not encrypted; see backup.encryption"))?;
     run(node, caller, BackupKeyRequest {}).await?;
     Ok(BackupKeyResponse { key: key.reveal().to_owned() })

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use howdah_config::backup::Store;
 use howdah_core::cluster::command::{AdmitMember, BeginRemoval};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::forecast::{Check, first_unmet};
@@ -33,12 +32,10 @@ impl Perform for Add {
     }
 }
 
-/// The member that has the directory of the backups.
+/// The member that has the only store of the backups.
 pub(crate) fn backup_host(node: &NodeHandle) -> Option<MemberName> {
-    match &node.configured().backup.as_ref()?.store {
-        Store::Directory { host, .. } => host.clone(),
-        _ => None,
-    }
+    // With a second store, the cluster can do without that member.
+    node.configured().backup.as_ref().filter(|backup| backup.second.is_none())?.host().cloned()
 }
 
 pub(crate) struct Remove {

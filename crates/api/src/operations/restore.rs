@@ -32,8 +32,9 @@ pub(super) async fn answer(
     if state.is_standby_cluster() {
         return Err(super::refused(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary)));
     }
-    let begin =
-        |task, runner| backups::run(node, caller, BeginTask { task, runner, epoch: state.epoch() });
+    let begin = |task, runner, destination| {
+        backups::run(node, caller, BeginTask { task, runner, epoch: state.epoch(), destination })
+    };
     let (target, undo) = match request.action {
         Some(Action::AtMicros(micros)) => (Target::Time(micros), false),
         Some(Action::ToLsn(lsn)) => (Target::Lsn(Lsn(lsn)), false),
@@ -46,13 +47,14 @@ pub(super) async fn answer(
         Some(Action::Undo(true)) => (Target::Latest, true),
         Some(Action::ArchiveNow(true)) => {
             let failed = || refused("the leader has not archived its WAL; see `howdah doctor`");
-            return flush(node).await.then(RestoreResponse::default).ok_or_else(failed);
+            return flush(node).await.0.then(RestoreResponse::default).ok_or_else(failed);
         }
         Some(Action::Cancel(true)) if !request.dry_run => {
             return backups::run(node, caller, Cancel).await.map(|_| RestoreResponse::default());
         }
         Some(Action::Discard(true)) if !request.dry_run => {
-            let task = begin(Task::Discard, node.me.clone()).await?;
+            let destination = backups::store_for_task(node, "")?.destination.clone();
+            let task = begin(Task::Discard, node.me.clone(), destination).await?;
             return Ok(RestoreResponse { plan: None, task: Some(task) });
         }
         _ => {
@@ -65,25 +67,32 @@ pub(super) async fn answer(
     }
     let from = Some(request.from_backup).filter(|it| !it.is_empty());
     let accept_gap = request.accept_gap;
-    let planning = preview(node, Request { undo, from, accept_gap, ..Request::new(target) });
-    let preview = Box::pin(planning).await.map_err(refused)?;
-    let plan = Some(shown(&preview));
+    let wanted = Request { undo, from, accept_gap, ..Request::new(target) };
+    let preview = Box::pin(preview(node, &wanted, &request.store)).await.map_err(refused)?;
+    let store = if state.backups.has_two_stores() { preview.offer.store.name.as_str() } else { "" };
+    let plan = Some(shown(&preview, store));
     if request.dry_run {
         return Ok(RestoreResponse { plan, task: None });
     }
-    if preview.runner_facts.free_bytes < preview.plan.backup.bytes {
+    if preview.runner_facts.free_bytes < preview.offer.plan.backup.bytes {
         let runner = preview.runner;
         return Err(refused(format!(
             "{runner} has too little free space beside its data; see --dry-run"
         )));
     }
-    let task = begin(Task::Restore(preview.plan.for_log()), preview.runner).await?;
+    let task = begin(
+        Task::Restore(preview.for_log),
+        preview.runner,
+        preview.offer.store.destination.clone(),
+    )
+    .await?;
     Ok(RestoreResponse { plan, task: Some(task) })
 }
 
-fn shown(preview: &Preview) -> RestorePlan {
-    let (plan, forecast) = (&preview.plan, &preview.forecast);
+fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {
+    let (plan, forecast) = (&preview.offer.plan, &preview.offer.forecast);
     RestorePlan {
+        store: store.to_owned(),
         backup: plan.backup.label.clone(),
         timeline: plan.path.timeline.0,
         last_commit: forecast.last_commit.map(|at| at.to_string()).unwrap_or_default(),

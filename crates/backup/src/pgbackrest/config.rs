@@ -10,7 +10,7 @@ use howdah_pki::Paths;
 use howdah_postgres::SideFile;
 
 use super::config_file;
-use crate::{BackupError, BackupOrder, Remote, Result, work_dir};
+use crate::{BackupError, BackupOrder, Remote, Result, store_dir};
 
 type Options = Vec<(String, String)>;
 
@@ -109,7 +109,8 @@ impl Local {
             "gzip" => "gz",
             other => other,
         };
-        let (dir, jobs) = (text(&work_dir(&self.data_dir)), self.backup.jobs.to_string());
+        let (dir, jobs) =
+            (text(&store_dir(&self.data_dir, self.backup.name)), self.backup.jobs.to_string());
         let options = [
             ("compress-type", compression),
             ("process-max", &jobs),
@@ -216,7 +217,7 @@ impl Local {
             ("host", remote.address.host.clone()),
             ("host-port", remote.address.port.to_string()),
             ("host-type", "tls".to_owned()),
-            ("host-config", text(&config_file(&remote.data_dir))),
+            ("host-config", text(&config_file(&remote.data_dir, remote.store))),
         ];
         [prefixed(prefix, options), self.certificates(&format!("{prefix}-host"))].concat()
     }

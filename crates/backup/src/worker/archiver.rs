@@ -4,16 +4,14 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{Archive, BackupCommand, BackupProblem, Key, Progress};
-use howdah_core::level::V0_3_0;
+use howdah_core::cluster::backup::{Archive, BackupProblem, Progress};
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, Lsn, Position};
-use howdah_node::{clock, secrets};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::segments::Histories;
-use super::{TICK, Worker, propose};
+use super::{TICK, Worker};
 use crate::{BackupError, Engine, Result};
 
 /// A step that takes longer is reported.
@@ -23,6 +21,8 @@ const MISSING_LIMIT: Duration = Duration::from_secs(30);
 const MAX_PAUSE: Duration = Duration::from_secs(8);
 /// While clients wait, the last segments are tried only this often.
 const LAST_ATTEMPTS: u32 = 3;
+/// When one store has the last segments, clients wait at most this long for the other one.
+const OTHER_STORE_LIMIT: Duration = Duration::from_secs(2);
 
 impl Worker {
     pub(super) async fn archive(&self, epoch: Epoch) {
@@ -49,7 +49,7 @@ impl Worker {
             tracing::debug!(%why, "cannot archive");
             // The member with the store, for example, may have just started.
             if pause > TICK {
-                self.publish(|facts| facts.archive_error = Some(why.0.clone()));
+                self.publish_store(|facts| facts.archive_error = Some(why.0.clone()));
                 self.report_failure(why.0);
             }
             sleep(pause).await;
@@ -57,7 +57,20 @@ impl Worker {
         }
     }
 
-    pub(super) async fn archive_until(&self, epoch: Epoch, end: Lsn) -> Result<()> {
+    /// Succeeds when one store has the WAL up to `end`.
+    pub(super) async fn complete_any_archive(&self, epoch: Epoch, end: Lsn) -> Result<()> {
+        let (state, mut pending) = (self.node.state(), Vec::new());
+        for store in self.stores().filter(|store| store.own_archive(&state).is_some()) {
+            pending.push(Box::pin(store.archive_until(epoch, end)));
+        }
+        if !pending.is_empty() {
+            let ((), others) = futures::future::select_ok(pending).await?;
+            let _ = timeout(OTHER_STORE_LIMIT, futures::future::join_all(others)).await;
+        }
+        Ok(())
+    }
+
+    async fn archive_until(&self, epoch: Epoch, end: Lsn) -> Result<()> {
         // Two processes that write the same file can damage it, so `archive` must have ended.
         self.node.until(|view| super::own_epoch(view).is_none().then_some(())).await;
         let mut failures = 0;
@@ -67,7 +80,7 @@ impl Worker {
                 break;
             }
             let pushed = self.push_segments(epoch, seen, &path, end).await;
-            if self.node.state().backups.archive.as_ref().is_some_and(|it| it.next == seen) {
+            if self.own_archive(&self.node.state()).is_some_and(|it| it.next == seen) {
                 failures += 1;
                 if failures == LAST_ATTEMPTS {
                     let cause =
@@ -83,11 +96,7 @@ impl Worker {
     #[allow(clippy::option_option)]
     fn due(&self, view: &ClusterView<'_>) -> Option<Option<(Archive, WalPath)>> {
         let Some((archive, path)) = self.archive_of(view.state) else {
-            // During a change of the destination, the leader must not alternate between the two.
-            let agree = view.backup_facts().iter().all(|(name, it)| {
-                it.destination == self.config.destination || !view.state.is_at_leaders_site(name)
-            });
-            return (agree && view.state.backups.running.is_none()).then_some(None);
+            return self.may_open(view).then_some(None);
         };
         let has_moved = path.resume(&view.state.timelines, archive.next) != archive.next;
         let is_complete = path.after(archive.next).lsn <= view.own.position.lsn;
@@ -95,59 +104,37 @@ impl Worker {
     }
 
     async fn report_if_slow(&self) -> Result<()> {
-        let next = || self.node.state().backups.archive.as_ref().map(|it| it.next);
+        let next = || self.own_archive(&self.node.state()).map(|it| it.next);
         loop {
             let before = next();
             sleep(SLOW).await;
-            let has_error = self.facts.lock().as_ref().is_some_and(|it| it.archive_error.is_some());
+            let has_error = self
+                .facts
+                .lock()
+                .as_ref()
+                .and_then(|facts| facts.store(&self.config.destination))
+                .is_some_and(|it| it.archive_error.is_some());
             if next() == before && !has_error {
+                self.publish_store(|facts| facts.is_slow = true);
                 self.report_failure(format!("a segment takes more than {} s", SLOW.as_secs()));
             }
         }
     }
 
-    fn report_success(&self) {
+    pub(super) fn report_success(&self) {
         self.report(Detector::NotArchiving, None);
-        self.publish(|facts| facts.archive_error = None);
+        self.publish_store(|facts| (facts.archive_error, facts.is_slow) = (None, false));
     }
 
     fn report_failure(&self, cause: String) {
-        let waiting = self.node.with_view(|view| view.waiting_segments());
+        let waiting = self.node.with_view(|view| {
+            self.own_archive(view.state)
+                .map_or(view.waiting_segments(), |archive| view.segments_waiting_for(archive))
+        });
         self.report(
             Detector::NotArchiving,
             Some(BackupProblem::NotArchiving { waiting, cause: Diagnostic(cause) }),
         );
-    }
-
-    async fn open(&self, epoch: Epoch) -> Result<()> {
-        if self.config.is_encrypted
-            && self.config.key.is_none()
-            && self.node.state().backups.key.is_none()
-        {
-            propose(&self.node, BackupCommand::SetKey(Key(secrets::password()))).await?;
-        }
-        let (engine, state) = (self.engine()?, self.node.state());
-        engine.create(self.database().await?).await?;
-        let unknown = || BackupError("cannot read the control file".to_owned());
-        let segment_size = self.postgres.data.segment_size().await.ok_or_else(unknown)?;
-        let path = WalPath::current(&state.timelines, segment_size).ok_or_else(unknown)?;
-        let (destination, at) = (self.config.destination.clone(), clock::wall());
-        let mut from = path.segment(self.node.statuses.own().position.lsn);
-        if let Some(archive) = &state.backups.archive {
-            // The name of the archive is unique, so a store that has its backups is the same one, or a copy of it.
-            let catalog = engine.contents().await?.catalog;
-            let next = path.resume(&state.timelines, archive.next);
-            let has_last = catalog.reach(&path, Lsn(next.lsn.0.saturating_sub(1))).end >= next.lsn;
-            if catalog.good(&path).next().is_some() {
-                if has_last && state.feature_level >= V0_3_0 {
-                    return propose(&self.node, BackupCommand::Relocate { epoch, destination })
-                        .await;
-                }
-                from = next;
-            }
-        }
-        propose(&self.node, BackupCommand::Open { epoch, destination, segment_size, from, at })
-            .await
     }
 
     async fn archive_next(
@@ -162,16 +149,26 @@ impl Worker {
             return self.advance(epoch, seen, resumed, Progress::ByLeader).await;
         }
         self.push_histories((archive, path), seen.timeline, histories).await?;
-        if self.file_of(seen, path).await?.is_none() {
+        if self.file_of(seen, path).await?.is_none() && !self.can_catch_up(seen, path).await? {
             let result = self.delegate(epoch, seen, path).await;
-            self.publish(|facts| facts.delegated = None);
+            self.publish_store(|facts| facts.delegated = None);
             return result;
         }
         self.push_segments(epoch, seen, path, self.node.statuses.own().position.lsn).await
     }
 
+    /// Whether the other store provides this segment. Fails if the own store does not answer, because such a store must
+    /// neither cause downloads nor get a gap.
+    async fn can_catch_up(&self, segment: Position, path: &WalPath) -> Result<bool> {
+        if !self.node.state().is_store_behind(&self.config.destination) {
+            return Ok(false);
+        }
+        self.engine()?.backups().await?;
+        Ok(self.outgoing(segment, path).await?.is_some())
+    }
+
     /// Stores the complete segments from `first` on in parallel, and records them in their order. It ends at the end of
-    /// their timeline, and before one that this member lacks.
+    /// their timeline, and before one that neither this member nor the other store has.
     async fn push_segments(
         &self,
         epoch: Epoch,
@@ -181,8 +178,8 @@ impl Worker {
     ) -> Result<()> {
         let is_due = |it: &Position| it.timeline == first.timeline && path.after(*it).lsn <= end;
         let push = |segment: Position| async move {
-            let Some(file) = self.file_of(segment, path).await? else { return Ok(None) };
-            self.engine()?.push(&file).await.map(|()| Some(segment))
+            let Some(file) = self.outgoing(segment, path).await? else { return Ok(None) };
+            self.engine()?.push(&file.path).await.map(|()| Some(segment))
         };
         // Each process waits for the store for a part of its time. The server on another member admits only one.
         let is_remote = self.config.host().is_some_and(|host| *host != self.node.me);
@@ -202,20 +199,26 @@ impl Worker {
         self.advance(epoch, segment, segment, Progress::LeaderLacks).await?;
         let (mut helper, mut deadline) = (None, Instant::now() + MISSING_LIMIT);
         let is_archived = self.node.until(|view| {
-            if view.state.backups.archive.as_ref().is_none_or(|it| it.next != segment) {
+            if self.own_archive(view.state).is_none_or(|it| it.next != segment) {
                 return Some(true);
             }
             let mut able = view.backup_facts();
-            able.retain(|_, facts| facts.has_segment == Some((segment, true)));
+            able.retain(|_, facts| {
+                facts
+                    .store(&self.config.destination)
+                    .is_some_and(|store| store.has_segment == Some((segment, true)))
+            });
             helper =
                 helper.take().filter(|name| able.contains_key(name)).or(able.into_keys().next());
             if helper.is_some() {
                 deadline = Instant::now() + MISSING_LIMIT;
             }
-            self.publish(|facts| facts.delegated = helper.clone().map(|name| (name, segment)));
+            self.publish_store(|facts| {
+                facts.delegated = helper.clone().map(|name| (name, segment))
+            });
             (Instant::now() >= deadline).then_some(false)
         });
-        if is_archived.await {
+        if is_archived.await || self.can_catch_up(segment, path).await? {
             return Ok(());
         }
         let oldest =

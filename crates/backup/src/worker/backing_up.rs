@@ -26,10 +26,11 @@ fn why_futile(view: &ClusterView<'_>, run: &Run, gap: Option<Lsn>) -> Option<Str
     let Some(record) = view.state.held().filter(|it| it.epoch == run.epoch) else {
         return Some("the leader has changed".to_owned());
     };
-    if view.state.backups.archive.as_ref()?.gap != gap {
+    let archive = view.state.backups.archive_in(run.store.as_deref())?;
+    if archive.gap != gap {
         return Some("the archive has got a gap meanwhile".to_owned());
     }
-    let cause = view.backup_facts().remove(&record.holder)?.archive_error?;
+    let cause = view.store_facts(&record.holder, &archive.destination)?.archive_error.as_ref()?;
     Some(format!("WAL cannot be archived: {cause}"))
 }
 
@@ -40,7 +41,7 @@ impl Worker {
         (run, full): (&Run, bool),
         meter: &Meter<'_>,
     ) -> Result<Done> {
-        let gap = self.node.state().backups.archive.as_ref().and_then(|it| it.gap);
+        let gap = self.own_archive(&self.node.state()).and_then(|it| it.gap);
         let damaged = tokio::select! {
             result = self.copy_files(engine, full, meter) => result?,
             why = self.node.until(|view| why_futile(view, run, gap)) => return Err(BackupError(why)),
@@ -67,9 +68,15 @@ impl Worker {
         meter: &Meter<'_>,
     ) -> Result<Vec<String>> {
         let previous = engine.backups().await?.pop();
+        let (state, timeline) = (self.node.state(), self.path()?.timeline);
         let order = BackupOrder {
-            // An incremental backup would inherit the flaw.
-            full: full || previous.as_ref().is_some_and(|it| it.flaw.is_some()),
+            // An incremental backup would inherit the flaw, or depend on the backup of a copy of the cluster.
+            full: full
+                || previous.as_ref().is_some_and(|it| {
+                    it.flaw.is_some()
+                        || it.stop.timeline > timeline
+                        || state.is_foreign_in_archive(it.stop.timeline)
+                }),
             primary: self.remote_primary().await?,
             database: self.database().await?,
             previous: previous.as_ref().map(|it| it.label.as_str()),
@@ -84,7 +91,7 @@ impl Worker {
         else {
             return Ok(None);
         };
-        let primary = store::remote(&state, &self.node.statuses, leader)?;
+        let primary = store::remote(&state, &self.node.statuses, leader, &self.config)?;
         let listens = async {
             while TcpStream::connect(primary.address.to_string()).await.is_err() {
                 sleep(TICK / 10).await;

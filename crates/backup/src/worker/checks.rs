@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::backup::BackupProblem;
 use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw};
 use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::cluster::backup::{BackupCommand, BackupProblem};
+use howdah_core::level::V0_5_0;
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use tokio::time::{Instant, timeout};
 
-use super::{Worker, own_epoch, store};
-use crate::{Engine, file_name};
+use super::{Worker, own_epoch, propose, store};
+use crate::{Engine, Result, file_name};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(5);
@@ -40,8 +41,8 @@ impl Worker {
             let is_open =
                 |view: &ClusterView<'_>| self.archive_of(view.state).map(|_| ended_tasks(view));
             let ended = self.node.until(is_open).await;
-            let backups = async { self.engine()?.backups().await }.await;
-            self.publish(|facts| facts.can_use_store = backups.is_ok());
+            let backups = self.read_backups().await;
+            self.publish_store(|facts| facts.can_use_store = backups.is_ok());
             if let Ok(backups) = &backups {
                 self.report(Detector::DamagedPages, self.damaged_pages(backups));
             }
@@ -53,6 +54,27 @@ impl Worker {
             self.report(Detector::BackupStore, problem);
             self.pause(if has_failed { RETRY } else { INTERVAL }, ended).await;
         }
+    }
+
+    /// The leader also looks for a timeline that a copy of the cluster has added.
+    async fn read_backups(&self) -> Result<Vec<Backup>> {
+        let Some(epoch) = self.node.with_view(own_epoch) else {
+            return self.engine()?.backups().await;
+        };
+        let (outline, state) = (self.engine()?.outline().await?, self.node.state());
+        let is_foreign = |timeline: &_| {
+            Some(*timeline) > state.timelines.newest() && !state.timelines.is_known(*timeline)
+        };
+        let leads = self.node.with_view(own_epoch) == Some(epoch);
+        let foreign =
+            outline.history_files.last().copied().filter(|timeline| leads && is_foreign(timeline));
+        if let Some(timeline) =
+            foreign.filter(|it| !state.is_foreign_in_archive(*it) && state.feature_level >= V0_5_0)
+        {
+            propose(&self.node, BackupCommand::AvoidTimeline { epoch, timeline }).await?;
+        }
+        self.report(Detector::ForeignTimeline, foreign.map(BackupProblem::ForeignTimeline));
+        Ok(outline.catalog.backups)
     }
 
     /// A good backup of another member does not repair this one.
@@ -76,7 +98,8 @@ impl Worker {
                 is_idle.then_some((path, view.state.backups.begun))
             };
             let ((path, begun), began) = (self.node.until(is_due).await, Instant::now());
-            let contents = async { store::contents(&self.node, &self.engine()?).await }.await;
+            let contents =
+                async { store::contents(&self.node, &self.config, &self.engine()?).await }.await;
             // A task changes the store. If that cannot be read, archiving fails, too, and reports it.
             let problem = match contents {
                 _ if self.node.state().backups.begun != begun => continue,

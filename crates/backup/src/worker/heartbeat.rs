@@ -17,13 +17,13 @@ const PUSH_TIME: Duration = Duration::from_secs(5);
 /// A flush fails if no segment is archived for this time.
 const FLUSH_LIMIT: Duration = Duration::from_secs(30);
 
-/// Lets the leader archive all commits up to now. Returns whether it has done so.
-pub async fn flush(node: &NodeHandle) -> bool {
+/// Lets the leader archive all commits up to now in at least one store. Returns whether it has done so.
+async fn flush_one(node: &NodeHandle) -> bool {
     let flushed = async {
         propose(node, BackupCommand::AskFlush).await.ok()?;
         let asked = node.state().backups.archive.as_ref()?.flushes_asked;
         let (end, mut next) = (node.with_view(|view| view.leader_lsn()), None);
-        let look = |view: &ClusterView<'_>| match &view.state.backups.archive {
+        let look = |view: &ClusterView<'_>| match view.state.backups.foremost() {
             Some(archive) if archive.flushes_done >= asked => Seen::Result(true),
             _ if view.leader().is_none() => Seen::Result(false),
             Some(archive)
@@ -37,6 +37,24 @@ pub async fn flush(node: &NodeHandle) -> bool {
         node.follow(FLUSH_LIMIT, look).await
     };
     flushed.await == Some(true)
+}
+
+/// Lets the leader archive all commits up to now in each store that works. Returns whether a store has them, and the end of
+/// the archived WAL.
+pub async fn flush(node: &NodeHandle) -> (bool, Lsn) {
+    let is_flushed = flush_one(node).await;
+    let (end, mut last) = (node.state().archived_anywhere().unwrap_or_default(), None);
+    let look = |view: &ClusterView<'_>| {
+        let working =
+            view.state.backups.archives().filter(|archive| is_flushed && view.store_works(archive));
+        match working.map(|archive| archive.next).find(|next| *next < end) {
+            None => Seen::Result(()),
+            Some(next) if last.replace(next) != Some(next) => Seen::Progress,
+            Some(_) => Seen::Nothing,
+        }
+    };
+    node.follow(FLUSH_LIMIT, look).await;
+    (is_flushed, end.lsn)
 }
 
 impl Worker {
@@ -55,7 +73,8 @@ impl Worker {
             let asked = timeout_at(due, self.node.until(asked)).await.ok();
             // While the store fails, further segments would only fill the volume.
             let is_open = |view: &ClusterView<'_>| {
-                self.archive_of(view.state).is_some() && view.waiting_segments() == 0
+                self.stores().any(|store| store.own_archive(view.state).is_some())
+                    && view.waiting_segments() == 0
             };
             if asked.is_none() && !self.node.with_view(is_open) {
                 due = Instant::now() + TICK;
@@ -80,9 +99,7 @@ impl Worker {
         drop(session);
         self.postgres.context.probe_soon();
         let Some(asked) = asked else { return Ok(()) };
-        self.node
-            .until(|view| (view.state.backups.archive.as_ref()?.next.lsn >= end).then_some(()))
-            .await;
+        self.node.until(|view| (view.state.archived_anywhere()?.lsn >= end).then_some(())).await;
         propose(&self.node, BackupCommand::Flushed { asked }).await
     }
 }

@@ -5,6 +5,7 @@ mod backing_up;
 mod checks;
 mod heartbeat;
 pub mod new_data;
+mod opening;
 pub mod preview;
 mod problems;
 mod restore;
@@ -22,12 +23,13 @@ use std::time::Duration;
 
 use howdah_config::Config;
 use howdah_config::backup::{BackupConfig, Calendar};
+use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{Archive, BackupCommand, BackupProblem};
+use howdah_core::cluster::backup::{Archive, BackupCommand, Run};
 use howdah_core::level::V0_2_0;
 use howdah_core::member::host::Event;
-use howdah_core::status::{BackupFacts, ClusterView, Detector};
-use howdah_core::{ClusterState, Epoch, Lsn, Problem};
+use howdah_core::status::{BackupFacts, ClusterView, Detector, StoreFacts};
+use howdah_core::{ClusterState, Epoch, Lsn};
 use howdah_node::{NodeHandle, Proposer};
 use howdah_postgres::local::LocalPostgres;
 use parking_lot::Mutex;
@@ -75,29 +77,49 @@ impl LocalBackups {
     /// PostgreSQL begins a new segment for its shutdown checkpoint, so that all commits are in complete segments.
     pub async fn complete_archive(&self, epoch: Epoch, end: Lsn) -> Result<()> {
         match self.worker.get() {
-            Some(worker) => Box::pin(worker.archive_until(epoch, end)).await,
+            Some(worker) => Box::pin(worker.complete_any_archive(epoch, end)).await,
             None => Ok(()),
         }
     }
 
     /// Starts the background tasks. `notify` passes an event to the member's state machine.
     pub fn start(&self, notify: impl Fn(Event) + Send + Sync + 'static) -> Result<()> {
-        let (node, postgres, facts) =
-            (self.node.clone(), self.postgres.clone(), self.facts.clone());
-        let Some(config) = node.config.backup.clone() else { return Ok(()) };
-        scripts::install(node.data_dir())?;
-        let it = Arc::new(Worker { node, postgres, facts, config, notify: Box::new(notify) });
+        let Some(config) = &self.node.config.backup else { return Ok(()) };
+        scripts::install(self.node.data_dir())?;
+        let (notify, problems) = (Arc::new(notify), Arc::default());
+        let worker = |config: &BackupConfig, second| {
+            Arc::new(Worker {
+                node: self.node.clone(),
+                postgres: self.postgres.clone(),
+                facts: self.facts.clone(),
+                problems: Arc::clone(&problems),
+                config: config.clone(),
+                notify: notify.clone(),
+                second,
+            })
+        };
+        let it = worker(config, config.second.as_ref().map(|second| worker(second, None)));
+        let facts_of = |store: &BackupConfig| StoreFacts {
+            destination: store.destination.clone(),
+            ..StoreFacts::default()
+        };
         it.publish(|facts| {
-            facts.destination.clone_from(&it.config.destination);
+            (facts.first, facts.second) =
+                (facts_of(config), config.second.as_deref().map(facts_of));
             facts.data_dir = it.node.data_dir().to_owned();
             (facts.port, facts.postgres_port) = (it.config.port, it.node.config.postgresql.port);
         });
+        it.stores().try_for_each(Worker::prepare_directory)?;
         self.worker.get_or_init(|| it.clone());
         let tasks = &self.node.tasks;
         tasks.spawn("WAL archiver", it.clone(), |it| async move { Box::pin(it.lead()).await });
         tasks.spawn("WAL retention", it.clone(), |it| async move { it.follow_archive().await });
-        tasks.spawn("backup store probe", it.clone(), |it| async move { it.probe_store().await });
-        tasks.spawn("standby archiver", it.clone(), |it| async move { it.help_leader().await });
+        tasks.spawn("backup store probe", it.clone(), |it| async move {
+            it.in_each_store(Worker::probe_store).await
+        });
+        tasks.spawn("standby archiver", it.clone(), |it| async move {
+            it.in_each_store(Worker::help_leader).await
+        });
         tasks.spawn("backup runner", it.clone(), |it| async move { it.run_tasks().await });
         tasks.spawn("backup server", it, |it| async move { it.serve().await });
         Ok(())
@@ -116,7 +138,11 @@ pub fn parameters(config: &Config) -> BTreeMap<String, String> {
 
 pub fn restore_command(config: &Config) -> Option<String> {
     let data_dir = &config.postgresql.data_dir;
-    let fetch = own_fetch_command(&config.backup.as_ref()?.program, data_dir);
+    let backup = config.backup.as_ref()?;
+    let fetch = match backup.second {
+        Some(_) => scripts::fetch_from_stores(&backup.program, data_dir),
+        None => own_fetch_command(&backup.program, data_dir),
+    };
     Some(scripts::restore_command(data_dir, &scripts::current_history(data_dir), &fetch))
 }
 
@@ -143,13 +169,15 @@ fn own_epoch(view: &ClusterView<'_>) -> Option<Epoch> {
     (view.own.open_epoch == Some(record.epoch) && is_recorded && can_decode).then_some(record.epoch)
 }
 
-/// The tasks of a member that has a section `backup`.
+/// A member's work for one store. The worker of the first store also does what the stores have in common.
 struct Worker {
     node: Arc<NodeHandle>,
     postgres: Arc<LocalPostgres>,
     facts: Arc<Mutex<Option<BackupFacts>>>,
     config: BackupConfig,
-    notify: Box<dyn Fn(Event) + Send + Sync>,
+    notify: Arc<dyn Fn(Event) + Send + Sync>,
+    problems: Arc<problems::OfStores>,
+    second: Option<Arc<Worker>>,
 }
 
 impl Worker {
@@ -159,19 +187,46 @@ impl Worker {
             tokio::select! {
                 biased;
                 () = self.node.until(|view| (own_epoch(view) != Some(epoch)).then_some(())) => {}
-                () = self.archive(epoch) => {}
+                () = self.in_each_store(|store| store.archive(epoch)) => {}
                 () = self.beat() => {}
                 () = self.schedule(epoch) => {}
-                () = self.check_recoverability() => {}
+                () = self.in_each_store(Self::check_recoverability) => {}
             }
-            self.report(Detector::Recoverability, None);
-            self.report(Detector::NotArchiving, None);
-            self.publish(|facts| (facts.delegated, facts.archive_error) = (None, None));
+            for store in self.stores() {
+                store.report(Detector::Recoverability, None);
+                store.report(Detector::ForeignTimeline, None);
+                store.report_success();
+                store.publish_store(|facts| facts.delegated = None);
+            }
         }
     }
 
+    fn stores(&self) -> impl Iterator<Item = &Self> {
+        [self].into_iter().chain(self.second.as_deref())
+    }
+
+    /// Does the work for all stores concurrently, so that none waits for another.
+    async fn in_each_store<'a, F: Future<Output = ()>>(&'a self, work: impl Fn(&'a Self) -> F) {
+        let pending: Vec<F> = self.stores().map(work).collect();
+        futures::future::join_all(pending).await;
+    }
+
+    /// The worker for this task, if this member has its store.
+    fn store_of(&self, state: &ClusterState, run: &Run) -> Option<&Self> {
+        self.stores()
+            .find(|store| run.uses(&store.config.destination) && store.own_archive(state).is_some())
+    }
+
+    fn other_store(&self) -> Option<&BackupConfig> {
+        self.node.config.backup.as_ref()?.stores().find(|store| store.name != self.config.name)
+    }
+
+    fn own_archive<'a>(&self, state: &'a ClusterState) -> Option<&'a Archive> {
+        state.backups.archive_in(Some(&self.config.destination))
+    }
+
     fn engine(&self) -> Result<PgBackRest> {
-        store::engine(&self.node, self.postgres.install().major)
+        store::engine(&self.node, &self.config, self.postgres.install().major)
     }
 
     fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
@@ -203,7 +258,10 @@ impl Worker {
         }
     }
 
-    fn report(&self, detector: Detector, problem: Option<BackupProblem>) {
-        self.node.problems.set(detector, problem.map(Problem::Backup));
+    fn publish_store(&self, change: impl FnOnce(&mut StoreFacts)) {
+        self.publish(|facts| match self.config.name {
+            StoreName::First => change(&mut facts.first),
+            StoreName::Second => change(facts.second.get_or_insert_default()),
+        });
     }
 }

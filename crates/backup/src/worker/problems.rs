@@ -1,10 +1,16 @@
-//! The problems that follow from the results in the log. Only the leader reports them, so that each appears once.
+//! Reports the problems of the stores. Only the leader reports those that follow from the log, so that each appears once.
 
+use std::collections::BTreeMap;
+
+use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::backup::schedule::ATTEMPTS;
-use howdah_core::cluster::backup::{BACKUP, BackupProblem, Backups, Done, Task};
+use howdah_core::cluster::backup::stores::StoreName;
+use howdah_core::cluster::backup::{BACKUP, BackupProblem, Done, Ended, Task};
 use howdah_core::status::{ClusterView, Detector};
-use howdah_core::{ClusterState, MemberName};
+use howdah_core::text::Diagnostic;
+use howdah_core::{ClusterState, MemberName, Problem};
 use howdah_node::clock;
+use parking_lot::Mutex;
 
 use super::{Worker, own_epoch};
 
@@ -12,30 +18,72 @@ const HOUR_MS: u64 = 3_600_000;
 /// Shorter recoveries vary too much for a comparison.
 const COMPARABLE_MS: u64 = 30_000;
 
+/// What was found in each of two stores. How serious a problem is depends on the other store.
+pub(super) type OfStores = Mutex<BTreeMap<(StoreName, Detector), BackupProblem>>;
+
+fn in_store(store: StoreName, detector: Detector) -> Detector {
+    if store == StoreName::Second { Detector::SecondStore(Box::new(detector)) } else { detector }
+}
+
+/// `is_covered` means that the other store has no problem that prevents it from standing in.
+fn of_one_store(
+    state: &ClusterState,
+    store: &BackupConfig,
+    problem: BackupProblem,
+    is_covered: bool,
+) -> Problem {
+    let is_covered = is_covered
+        && !matches!(
+            problem,
+            BackupProblem::DamagedPages { .. } | BackupProblem::ForeignTimeline(_)
+        );
+    let problem = match (problem, state.backups.archive_in(Some(&store.destination))) {
+        (BackupProblem::NotArchiving { waiting, cause }, Some(archive)) if is_covered => {
+            let seconds = clock::wall().since(archive.archived_at.max(archive.opened_at)).as_secs();
+            BackupProblem::StoreBehind { waiting, seconds, cause }
+        }
+        (BackupProblem::NotArchiving { cause, .. }, None) if is_covered => {
+            BackupProblem::StoreUnusable(cause)
+        }
+        (problem, _) => problem,
+    };
+    Problem::InStore {
+        name: store.name,
+        destination: store.destination.clone(),
+        problem,
+        is_covered,
+    }
+}
+
 impl Worker {
+    /// Sets or removes a problem of this store. With two stores, `report_results` publishes it.
+    pub(super) fn report(&self, detector: Detector, problem: Option<BackupProblem>) {
+        if self.other_store().is_none() {
+            return self.node.problems.set(detector, problem.map(Problem::Backup));
+        }
+        let (mut found, name) = (self.problems.lock(), self.config.name);
+        if let Some(problem) = problem {
+            found.insert((name, detector), problem);
+        } else if found.remove(&(name, detector.clone())).is_some() {
+            self.node.problems.set(in_store(name, detector), None);
+        }
+    }
+
     pub(super) fn report_results(&self) {
         self.node.with_view(|view| {
-            let backups = &view.state.backups;
-            let of_leader = |detector, find: &dyn Fn() -> Option<BackupProblem>| {
-                self.report(detector, own_epoch(view).and_then(|_| find()))
+            self.stores().for_each(|store| store.report_tasks(view));
+            self.stores().for_each(|store| store.publish_problems(view.state));
+            let set = |detector, problem: Option<_>| {
+                self.node.problems.set(detector, problem.map(Problem::Backup))
             };
-            of_leader(Detector::Backup, &|| {
-                let gap = backups.archive.as_ref()?.gap.map(BackupProblem::Gap);
-                failed(backups, &BACKUP).or(gap).or_else(|| self.overdue(view.state))
-            });
-            of_leader(Detector::Verification, &|| failed(backups, &Task::Verify));
-            of_leader(Detector::Drill, &|| {
-                failed(backups, &Task::Drill).or_else(|| slow_drill(backups))
-            });
-            let is_generated =
-                self.config.is_encrypted && self.config.key.is_none() && backups.key.is_some();
-            of_leader(Detector::BackupKey, &|| {
-                (is_generated && !backups.key_exported).then_some(BackupProblem::KeyNotExported)
-            });
-            let restore = backups.restore();
-            self.report(
+            let backups = &view.state.backups;
+            let is_generated = backups.key.is_some()
+                && self.config.stores().any(|store| store.is_encrypted && store.key.is_none());
+            let is_unsaved = is_generated && !backups.key_exported && own_epoch(view).is_some();
+            set(Detector::BackupKey, is_unsaved.then_some(BackupProblem::KeyNotExported));
+            set(
                 Detector::Restoring,
-                restore.map(|run| BackupProblem::Restoring(run.runner.clone())),
+                backups.restore().map(|run| BackupProblem::Restoring(run.runner.clone())),
             );
             // The standbys report a leader without the section.
             let mut compared = view
@@ -44,24 +92,72 @@ impl Worker {
                 .keys()
                 .filter(|name| view.state.are_at_same_site(name, view.me))
                 .filter(|name| view.leader().is_some_and(|it| it == view.me || it == *name));
-            let other = compared.find(|name| self.differs(view, name)).cloned();
-            self.report(Detector::BackupDestination, other.map(BackupProblem::OtherDestination));
+            let other =
+                compared.find(|name| self.stores().any(|store| store.is_missing_on(view, name)));
+            set(Detector::BackupDestination, other.cloned().map(BackupProblem::OtherDestination));
         });
     }
 
-    /// Whether a member is known to have another destination, or none.
-    pub(super) fn differs(&self, view: &ClusterView<'_>, member: &MemberName) -> bool {
-        let status = view.recent_status(member).filter(|status| status.is_known());
-        status.is_some_and(|status| {
-            status.backups.as_ref().is_none_or(|it| it.destination != self.config.destination)
-        })
+    fn publish_problems(&self, state: &ClusterState) {
+        let (found, name) = (self.problems.lock(), self.config.name);
+        for ((_, detector), problem) in found.iter().filter(|((store, _), _)| *store == name) {
+            // To keep WAL from accumulating, the other store only has to accept it.
+            let concerns_wal = matches!(problem, BackupProblem::NotArchiving { .. });
+            let other_fails = found.iter().any(|((store, _), other)| {
+                *store != name
+                    && match other {
+                        BackupProblem::NotArchiving { .. } => true,
+                        BackupProblem::SlowDrill { .. } => false,
+                        _ => !concerns_wal,
+                    }
+            });
+            let has_other = state
+                .backups
+                .archives()
+                .any(|archive| archive.destination != self.config.destination);
+            let problem =
+                of_one_store(state, &self.config, problem.clone(), has_other && !other_fails);
+            self.node.problems.set(in_store(name, detector.clone()), Some(problem));
+        }
+    }
+
+    fn report_tasks(&self, view: &ClusterView<'_>) {
+        let (state, destination) = (view.state, &self.config.destination);
+        let results = |task: &Task| state.backups.results_in(destination, task);
+        let of_leader = |detector, find: &dyn Fn() -> Option<BackupProblem>| {
+            self.report(detector, own_epoch(view).and_then(|_| find()))
+        };
+        of_leader(Detector::Backup, &|| {
+            let gap = self.own_archive(state)?.gap.map(BackupProblem::Gap);
+            failed(results(&BACKUP)).or(gap).or_else(|| self.overdue(state))
+        });
+        of_leader(Detector::Verification, &|| failed(results(&Task::Verify)));
+        of_leader(Detector::Drill, &|| {
+            failed(results(&Task::Drill)).or_else(|| slow_drill(results(&Task::Drill)))
+        });
+        of_leader(Detector::StoreLag, &|| {
+            let archive =
+                self.own_archive(state).filter(|archive| state.backups.catches_up(archive))?;
+            let is_reported =
+                self.problems.lock().contains_key(&(self.config.name, Detector::NotArchiving));
+            let (waiting, cause) =
+                (view.segments_waiting_for(archive), Diagnostic("it is catching up".to_owned()));
+            (!is_reported).then_some(BackupProblem::NotArchiving { waiting, cause })
+        });
+    }
+
+    /// Whether a member is known to lack this store in its configuration.
+    pub(super) fn is_missing_on(&self, view: &ClusterView<'_>, member: &MemberName) -> bool {
+        view.recent_status(member).is_some_and(|status| status.is_known())
+            && view.store_facts(member, &self.config.destination).is_none()
     }
 
     /// A backup may take until the next scheduled time.
     fn overdue(&self, state: &ClusterState) -> Option<BackupProblem> {
         let (backups, calendar) = (&state.backups, self.calendar(state));
-        let last =
-            backups.last_success(&BACKUP).map_or(backups.archive.as_ref()?.opened_at, |it| it.at);
+        let success =
+            backups.results_in(&self.config.destination, &BACKUP).find(|it| it.result.is_ok());
+        let last = success.map_or(self.own_archive(state)?.opened_at, |it| it.at);
         let mut due = calendar.next_backup(last)?;
         if backups.running.is_some() {
             due = calendar.next_backup(due)?;
@@ -72,15 +168,17 @@ impl Worker {
 }
 
 /// A scheduled backup that is tried again is not a problem yet.
-fn failed(backups: &Backups, task: &Task) -> Option<BackupProblem> {
-    let mut failures = backups.results_of(task).take_while(|it| it.result.is_err());
-    let is_final = |attempt: u32| *task != BACKUP || !(1..ATTEMPTS).contains(&attempt);
-    let last = failures.find(|it| is_final(it.run.attempt))?;
+fn failed<'a>(results: impl Iterator<Item = &'a Ended>) -> Option<BackupProblem> {
+    let mut failures = results.take_while(|it| it.result.is_err());
+    let is_repeated = |ended: &Ended| {
+        matches!(ended.run.task, Task::Backup { .. }) && (1..ATTEMPTS).contains(&ended.run.attempt)
+    };
+    let last = failures.find(|ended| !is_repeated(ended))?;
     Some(BackupProblem::Failed { task: last.run.task.clone(), cause: last.result.clone().err()? })
 }
 
-fn slow_drill(backups: &Backups) -> Option<BackupProblem> {
-    let mut times = backups.results_of(&Task::Drill).filter_map(|it| match it.result {
+fn slow_drill<'a>(drills: impl Iterator<Item = &'a Ended>) -> Option<BackupProblem> {
+    let mut times = drills.filter_map(|it| match it.result {
         Ok(Done::Drilled { recovery_ms, .. }) => Some(recovery_ms),
         _ => None,
     });

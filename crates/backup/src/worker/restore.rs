@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use howdah_core::Timeline;
-use howdah_core::cluster::backup::{Progress, RestorePlan, Run};
+use howdah_core::cluster::backup::{Progress, RestorePlan, Run, Task};
 use howdah_core::member::host::Event;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
 use howdah_core::text::Diagnostic;
@@ -56,11 +56,17 @@ impl Worker {
             }
             result => result?,
         }
+        if plan.needs_all_wal && self.node.state().is_store_behind(&self.config.destination) {
+            return Err(BackupError(
+                "the other store has received later commits meanwhile; run `howdah restore` again"
+                    .to_owned(),
+            ));
+        }
         let contents = site.engine.outline().await?;
         let path = &Branch::of(site.engine, &contents, plan.timeline).await?.path;
         let backup = contents.catalog.backups.iter().find(|backup| backup.label == plan.backup);
         let gone = || BackupError(format!("the store no longer has the backup {}", plan.backup));
-        let archived = self.node.state().backups.archive.as_ref().map(|archive| archive.next.lsn);
+        let archived = self.own_archive(&self.node.state()).map(|archive| archive.next.lsn);
         let archived_until = Some(plan.must_reach).filter(|lsn| lsn.0 > 0).or(archived);
         let archived_until = archived_until.unwrap_or_default();
         let route = Route { backup: backup.ok_or_else(gone)?, path, archived_until };
@@ -86,12 +92,29 @@ impl Worker {
             self.push_histories((&archive, &path), path.timeline, &mut histories).await?;
             let segment = path.resume(&state.timelines, archive.next);
             let is_complete = path.contains(end) && path.after(segment).lsn <= end.lsn;
-            let Some(file) = self.file_of(segment, &path).await?.filter(|_| is_complete) else {
+            let is_due = is_complete || state.is_store_behind(&self.config.destination);
+            let file = if is_due { self.outgoing(segment, &path).await? } else { None };
+            let Some(file) = file else {
                 return Ok(());
             };
-            self.engine()?.push(&file).await?;
+            self.engine()?.push(&file.path).await?;
             self.advance(run.epoch, archive.next, path.after(segment), Progress::ByLeader).await?;
         }
+    }
+
+    /// During a restore, gives the last WAL to the store that is not being read. The restore does not wait for this.
+    pub(super) async fn complete_other_archive(&self, run: &Run) -> Infallible {
+        let other = self.stores().find(|store| !run.uses(&store.config.destination));
+        if let Some(other) = other.filter(|_| matches!(run.task, Task::Restore(_))) {
+            // The recovery reports progress when the servers have stopped, and its own store is complete.
+            self.node
+                .until(|view| view.own.backups.as_ref()?.progress.filter(|(id, _)| *id == run.id))
+                .await;
+            if let Err(why) = other.complete_archive(run).await {
+                tracing::warn!(%why, store = other.config.destination, "cannot archive the last WAL");
+            }
+        }
+        std::future::pending().await
     }
 
     /// Removes what a cancelled restore has written.

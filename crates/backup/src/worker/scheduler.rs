@@ -6,7 +6,7 @@ use howdah_core::cluster::backup::schedule::{self, Slots, Standby};
 use howdah_core::cluster::backup::{BackupCommand, Run, Task};
 use howdah_core::status::{BackupFacts, ClusterView};
 use howdah_core::text::Diagnostic;
-use howdah_core::{Epoch, MemberName};
+use howdah_core::{Epoch, MemberName, WallTime};
 use howdah_node::clock;
 use tokio::time::{Instant, sleep};
 
@@ -58,8 +58,7 @@ pub fn choose_runner(
             && status.replay_lag_ms <= MAX_LAG_MS;
         let is_able = is_current
             && view.state.is_at_leaders_site(&name)
-            && facts.can_use_store
-            && facts.destination == config.destination
+            && facts.store(&config.destination).is_some_and(|store| store.can_use_store)
             && !(is_backup
                 && (needs_leader
                     || why_standby_cannot_back_up(config, (&name, &facts), of_leader.as_ref())
@@ -82,20 +81,21 @@ impl Worker {
 
     async fn schedule_once(&self, epoch: Epoch, began: Instant) -> Result<()> {
         let command = self.node.with_view(|view| {
-            let is_open = self.archive_of(view.state).is_some();
             let Some(run) = &view.state.backups.running else {
-                return is_open
-                    .then(|| self.due_run(view, epoch))
-                    .flatten()
-                    .map(BackupCommand::Begin);
+                return self
+                    .closing(view, epoch)
+                    .or_else(|| self.due_run(view, epoch).map(BackupCommand::Begin));
             };
+            let lacks_store = self
+                .store_of(view.state, run)
+                .is_none_or(|store| store.is_missing_on(view, &run.runner));
             let age = view.status_of(&run.runner).map_or(began.elapsed(), |(_, age)| age);
             let is_gone = age > view.state.settings.timings().backup_runner_silence;
             let result = Err(Diagnostic(format!(
                 "{} is unreachable, or has another destination",
                 run.runner
             )));
-            (is_gone || !is_open || self.differs(view, &run.runner)).then(|| BackupCommand::End {
+            (is_gone || lacks_store).then(|| BackupCommand::End {
                 id: run.id,
                 result,
                 recoverable_since: None,
@@ -110,18 +110,28 @@ impl Worker {
         }
     }
 
-    fn due_run(&self, view: &ClusterView<'_>, epoch: Epoch) -> Option<Run> {
-        let (config, backups, at) = (&self.config, &view.state.backups, clock::wall());
+    fn slots(&self, view: &ClusterView<'_>, at: WallTime) -> Slots {
         let calendar = self.calendar(view.state);
         let last = |schedule: &Option<Schedule>| schedule.as_ref()?.last(at);
-        let slots = Slots {
+        Slots {
             full: calendar.full.last(at),
             incremental: last(&calendar.incremental),
             drill: last(&calendar.drill),
-        };
+        }
+    }
+
+    fn due_run(&self, view: &ClusterView<'_>, epoch: Epoch) -> Option<Run> {
+        let (backups, at) = (&view.state.backups, clock::wall());
         let is_permitted =
             view.state.permits(Request::Unattended) && view.state.permits(Request::Backup);
-        let due = schedule::due(backups, slots, at).filter(|_| is_permitted)?;
+        let open = self
+            .stores()
+            .filter_map(|store| Some((store.own_archive(view.state)?, store.slots(view, at))));
+        // A task in a store that fails would only delay the tasks of a store that works.
+        let all_fail = !backups.archives().any(|archive| view.store_works(archive));
+        let usable = open.filter(|(archive, _)| all_fail || view.store_works(archive));
+        let (archive, due) = schedule::next(backups, usable, at).filter(|_| is_permitted)?;
+        let config = self.config.stores().find(|store| store.destination == archive.destination)?;
         let runner =
             choose_runner(view, config, self.node.config.tls.is_some(), (&due.task, due.attempt))?;
         Some(Run {
@@ -132,6 +142,7 @@ impl Worker {
             at,
             slot: due.slot,
             attempt: due.attempt,
+            store: view.state.store_for_log(&config.destination),
         })
     }
 }

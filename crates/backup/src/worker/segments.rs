@@ -1,4 +1,4 @@
-//! Stores the files in this member's `pg_wal`.
+//! Finds the segments and the history files that a store needs.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;
@@ -11,17 +11,87 @@ use howdah_node::clock;
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::history;
 
-use super::{Worker, propose};
+use super::{Worker, propose, store};
 use crate::branches::Restored;
-use crate::{Engine, Result, file_name, work_dir};
+use crate::{Engine, Result, create_dir, file_name, store_dir};
 
 /// The offset of `xlp_pageaddr` in the header of a page.
 const PAGE_ADDRESS: u64 = 8;
+const UNUSED: &str = "# This timeline is not in use.\n";
 
-/// The history files in the archive; `None` until they are needed.
-pub(super) type Histories = Option<BTreeSet<Timeline>>;
+/// The timeline up to which the archive is known to have the history files.
+pub(super) type Histories = Option<Timeline>;
+
+/// The file of a segment, which does not change until this value is dropped.
+pub(super) struct Outgoing {
+    pub path: PathBuf,
+    _scratch: Option<tempfile::TempDir>,
+}
 
 impl Worker {
+    fn outgoing_dir(&self) -> PathBuf {
+        store_dir(self.node.data_dir(), self.config.name).join("outgoing")
+    }
+
+    /// Also removes the copies that an earlier agent has left.
+    pub(super) fn prepare_directory(&self) -> Result<()> {
+        files::remove_tree(&self.outgoing_dir())?;
+        create_dir(&store_dir(self.node.data_dir(), self.config.name))
+    }
+
+    fn scratch_file(&self, name: &str) -> Result<Outgoing> {
+        let dir = self.outgoing_dir();
+        create_dir(&dir)?;
+        let scratch = tempfile::tempdir_in(&dir).context("create a directory in", &dir)?;
+        Ok(Outgoing { path: scratch.path().join(name), _scratch: Some(scratch) })
+    }
+
+    /// A segment from `pg_wal`, or else from the other store.
+    pub(super) async fn outgoing(
+        &self,
+        segment: Position,
+        path: &WalPath,
+    ) -> Result<Option<Outgoing>> {
+        let original =
+            self.file_of(segment, path).await?.map(|path| Outgoing { path, _scratch: None });
+        let Some(other) = self.other_store() else { return Ok(original) };
+        let name = file_name(segment, path.segment_size);
+        let is_released = || self.node.state().archived_anywhere() > Some(segment);
+        // As soon as the other store has the segment, PostgreSQL can rename the file and overwrite it, even while a slow
+        // upload reads it. A copy is intact if the file still has its name afterwards.
+        if let Some(original) = original {
+            let copied = self.copy_of(original.path.clone(), &name).await;
+            if self.file_of(segment, path).await?.is_some() {
+                // A full volume must not stop the archiving, which makes room.
+                return if copied.is_err() && !is_released() {
+                    Ok(Some(original))
+                } else {
+                    copied.map(Some)
+                };
+            }
+        }
+        if !is_released() {
+            return Ok(None);
+        }
+        let file = self.scratch_file(&name)?;
+        let fetch = async {
+            store::engine(&self.node, other, 0)?
+                .fetch(self.node.data_dir(), &name, &file.path)
+                .await
+        };
+        let found = fetch.await.inspect_err(
+            |why| tracing::warn!(%why, name, "cannot fetch a segment from the other store"),
+        );
+        Ok(found.unwrap_or(false).then_some(file))
+    }
+
+    async fn copy_of(&self, original: PathBuf, name: &str) -> Result<Outgoing> {
+        let file = self.scratch_file(name)?;
+        let copy =
+            move || std::fs::copy(&original, &file.path).context("copy", &original).map(|_| file);
+        Ok(howdah_postgres::spawn_blocking(copy).await??)
+    }
+
     /// The file of a segment. PostgreSQL renames old files for future use, so the name does not prove the contents.
     pub(super) async fn file_of(
         &self,
@@ -50,12 +120,21 @@ impl Worker {
         timeline: Timeline,
         known: &mut Histories,
     ) -> Result<()> {
-        if timeline == Timeline(1) || known.as_ref().is_some_and(|it| it.last() >= Some(&timeline))
-        {
+        if timeline == Timeline(1) || *known >= Some(timeline) {
             return Ok(());
         }
         let engine = self.engine()?;
         let mut stored = engine.outline().await?.history_files;
+        // A copy of the cluster that has skipped numbers has marked them as unused.
+        if stored.last() > Some(&path.timeline) {
+            let own = path.ancestors.iter().map(|it| it.timeline).chain([path.timeline]);
+            for number in own.rev().filter(|it| stored.contains(it)).collect::<Vec<_>>() {
+                if !engine.history_file(number).await?.starts_with(UNUSED) {
+                    break;
+                }
+                stored.remove(&number);
+            }
+        }
         let numbers = (archive.first_timeline.0.max(2)..=timeline.0).rev().map(Timeline);
         // The highest first: the last file in the archive must be that of a real timeline.
         for number in numbers.filter(|it| !stored.contains(it)).collect::<Vec<_>>() {
@@ -69,18 +148,18 @@ impl Worker {
                                 .into_bytes()
                         })
                 }
-                None => b"# This timeline is not in use.\n".to_vec(),
+                None => UNUSED.into(),
             };
             if let Some(mark) = self.recovery_before(number, path, &stored) {
                 text.extend(mark.comment_of_recovery().bytes());
             }
-            let file = work_dir(self.node.data_dir()).join(name);
+            let file = store_dir(self.node.data_dir(), self.config.name).join(name);
             files::overwrite(&file, &text, 0o600)?;
             engine.push(&file).await?;
             files::remove_if_there(&file)?;
             stored.insert(number);
         }
-        *known = Some(stored);
+        *known = Some(timeline);
         Ok(())
     }
 
@@ -95,7 +174,11 @@ impl Worker {
         let (at, skipped) =
             state.recovery.as_ref().and_then(|it| Some((it.at, it.last_skipped?)))?;
         let mut timelines = path.ancestors.iter().map(|it| it.timeline).chain([path.timeline]);
-        let previous = stored.range(..number).next_back().copied().unwrap_or(Timeline(1));
+        let previous = stored
+            .range(..number)
+            .rfind(|it| !state.is_foreign_in_archive(**it))
+            .copied()
+            .unwrap_or(Timeline(1));
         (timelines.find(|it| *it > skipped) == Some(number)).then_some(Restored { at, previous })
     }
 
@@ -106,7 +189,11 @@ impl Worker {
         next: Position,
         how: Progress,
     ) -> Result<()> {
-        propose(&self.node, BackupCommand::Archived { epoch, seen, next, how, at: clock::wall() })
-            .await
+        let store = self.node.state().store_for_log(&self.config.destination);
+        propose(
+            &self.node,
+            BackupCommand::Archived { epoch, seen, next, how, store, at: clock::wall() },
+        )
+        .await
     }
 }

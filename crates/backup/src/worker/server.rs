@@ -28,7 +28,9 @@ impl Worker {
         loop {
             let served = self.node.until(wanted).await;
             let server = async {
-                match self.engine() {
+                // Each client names the configuration file of its store, so any of them suits the server.
+                let of_second = self.second.as_ref().map(|second| second.engine());
+                match self.engine().or_else(|why| of_second.unwrap_or(Err(why))) {
                     Ok(engine) => engine.serve(&served.0).await,
                     Err(why) => why,
                 }
@@ -66,7 +68,7 @@ impl Worker {
             .as_ref()
             .filter(|run| matches!(run.task, Task::Backup { .. }));
         let runner = run.filter(|_| view.leader() == Some(view.me)).map(|run| &run.runner);
-        let is_host = self.config.host() == Some(view.me);
+        let is_host = self.config.stores().any(|store| store.host() == Some(view.me));
         let members = view
             .state
             .members

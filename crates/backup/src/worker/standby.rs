@@ -9,7 +9,7 @@ use howdah_postgres::layout::tablespace_links;
 use howdah_postgres::swap;
 use tokio::time::sleep;
 
-use super::{TICK, Worker};
+use super::{TICK, Worker, store};
 use crate::{Engine, Result, free_bytes, scripts};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -32,15 +32,21 @@ impl Worker {
 
     async fn update_files(&self) -> Result<()> {
         let (state, data_dir) = (self.node.state(), self.node.data_dir().to_owned());
-        let path = self.archive_of(&state).map(|(_, path)| path);
+        let open = store::best_first(&self.node);
+        let path = open.first().map(|(.., path)| path.clone());
+        let order: Option<Vec<_>> = self
+            .second
+            .as_ref()
+            .map(|_| open.into_iter().map(|(store, archive, _)| (store.name, archive)).collect());
         let update = move || -> Result<_> {
             // Until the cluster has an archive, a store that cannot be used must not fill the volume.
             let unused = (state.leader.is_some() || state.is_standby_cluster())
                 .then_some((END_OF_WAL, 1 << 30));
             scripts::release_before(
                 &data_dir,
-                state.backups.archive.as_ref().map(|it| (it.next, it.segment_size)).or(unused),
+                state.backups.foremost().map(|it| (it.next, it.segment_size)).or(unused),
             )?;
+            order.iter().try_for_each(|order| scripts::write_stores(&data_dir, order))?;
             let history = scripts::current_history(&data_dir);
             if let Some(path) = path {
                 scripts::write_history(&history, &path)?;
@@ -76,9 +82,9 @@ impl Worker {
 
     async fn offer_segment(&self) -> Result<()> {
         let state = self.node.state();
-        let lacks = state.backups.archive.as_ref().is_some_and(|it| it.leader_lacks_next);
+        let lacks = self.own_archive(&state).is_some_and(|it| it.leader_lacks_next);
         let Some((archive, path)) = lacks.then(|| self.archive_of(&state)).flatten() else {
-            self.publish(|facts| facts.has_segment = None);
+            self.publish_store(|facts| facts.has_segment = None);
             return Ok(());
         };
         let (segment, next) = (archive.next, path.after(archive.next));
@@ -88,15 +94,18 @@ impl Worker {
                 && view.own.position.lsn >= next.lsn;
             (
                 is_complete,
-                view.leader().and_then(|leader| view.backup_facts().remove(leader)?.delegated),
+                view.leader().and_then(|leader| {
+                    view.store_facts(leader, &self.config.destination)?.delegated.clone()
+                }),
             )
         });
         let file = self.file_of(segment, &path).await?.filter(|_| is_complete);
-        self.publish(|facts| facts.has_segment = Some((segment, file.is_some())));
-        let Some(file) = file.filter(|_| delegated == Some((self.node.me.clone(), segment))) else {
+        self.publish_store(|facts| facts.has_segment = Some((segment, file.is_some())));
+        if file.is_none() || delegated != Some((self.node.me.clone(), segment)) {
             return Ok(());
-        };
-        self.engine()?.push(&file).await?;
+        }
+        let Some(file) = self.outgoing(segment, &path).await? else { return Ok(()) };
+        self.engine()?.push(&file.path).await?;
         self.advance(state.epoch(), segment, next, Progress::LeaderLacks).await
     }
 }

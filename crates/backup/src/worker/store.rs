@@ -1,10 +1,11 @@
-//! Opens the store of this member's configuration.
+//! Opens the stores of this member's configuration.
 
 use howdah_config::backup::BackupConfig;
 use howdah_config::{Config, HostPort, Secret};
 use howdah_core::cluster::backup::Archive;
+use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::{ClusterState, MemberName};
+use howdah_core::{ClusterState, MemberName, Timeline};
 use howdah_node::{NodeHandle, StatusStore};
 use howdah_postgres::modes::with_private_key;
 
@@ -29,9 +30,22 @@ fn name_of(state: &ClusterState, group: howdah_core::ClusterId) -> String {
 
 /// The archive and the cluster's history, if the archive is in this destination.
 pub fn archive(config: &BackupConfig, state: &ClusterState) -> Option<(Archive, WalPath)> {
-    let archive =
-        state.backups.archive.as_ref().filter(|it| it.destination == config.destination)?;
+    let archive = state.backups.archive_in(Some(&config.destination))?;
     Some((archive.clone(), WalPath::current(&state.timelines, archive.segment_size)?))
+}
+
+/// The stores that have an archive, in the order in which this member should ask them for WAL.
+pub(super) fn best_first(node: &NodeHandle) -> Vec<(&BackupConfig, Archive, WalPath)> {
+    let (state, own) = (node.state(), node.statuses.own());
+    let stores = node.config.backup.iter().flat_map(BackupConfig::stores);
+    let mut open: Vec<_> = stores
+        .filter_map(|store| archive(store, &state).map(|(archive, path)| (store, archive, path)))
+        .collect();
+    open.sort_by_key(|(store, archive, _)| {
+        let facts = own.backups.as_ref().and_then(|facts| facts.store(&store.destination));
+        std::cmp::Reverse((facts.is_some_and(|facts| facts.can_use_store), archive.next))
+    });
+    open
 }
 
 pub fn configured(config: &Config) -> Result<&BackupConfig> {
@@ -51,9 +65,8 @@ pub fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<Secret>
 }
 
 /// `major` is the version of PostgreSQL. It matters only for the commands that connect to it.
-pub fn engine(node: &NodeHandle, major: u32) -> Result<PgBackRest> {
+pub fn engine(node: &NodeHandle, backup: &BackupConfig, major: u32) -> Result<PgBackRest> {
     let (config, state, statuses) = (&node.config, &*node.state(), &node.statuses);
-    let backup = configured(config)?;
     let host = backup.host().filter(|host| **host != config.name);
     let local = Local {
         name: config.name.0.clone(),
@@ -66,29 +79,48 @@ pub fn engine(node: &NodeHandle, major: u32) -> Result<PgBackRest> {
         listen: config.raft.bind_addr.ip(),
         tls: config.tls.as_ref().map(|it| with_private_key(it, &config.postgresql.data_dir)),
         key: key(backup, state)?,
-        host: host.map(|host| remote(state, statuses, host)).transpose()?,
+        host: host.map(|host| remote(state, statuses, host, backup)).transpose()?,
     };
     PgBackRest::new(&archive_name(state), local)
 }
 
-/// Lists the cluster's own archive, of which the log knows how far it must be complete.
-pub async fn contents(node: &NodeHandle, engine: &impl Engine) -> Result<Contents> {
-    let archived_until = node.state().backups.archive.as_ref().map(|it| it.next);
+/// Lists the cluster's own archive. The log knows its history, and how far it must be complete.
+pub async fn contents(
+    node: &NodeHandle,
+    store: &BackupConfig,
+    engine: &impl Engine,
+) -> Result<Contents> {
+    let state = node.state();
     let mut contents = engine.contents().await?;
-    contents.catalog.archived_until = archived_until;
+    contents.catalog.archived_until =
+        state.backups.archive_in(Some(&store.destination)).map(|it| it.next);
+    contents.own_history = own_history(&node.state());
     Ok(contents)
+}
+
+/// See [`Contents::own_history`].
+pub fn own_history(state: &ClusterState) -> Vec<Timeline> {
+    state.timelines.chain().into_iter().map(|(timeline, _)| timeline).collect()
 }
 
 pub(super) fn remote(
     state: &ClusterState,
     statuses: &StatusStore,
     name: &MemberName,
+    store: &BackupConfig,
 ) -> Result<Remote> {
     let find = || {
         let facts = statuses.peer(name)?.backups.clone()?;
         let (host, _) = state.members.get(name)?.control_address.rsplit_once(':')?;
         let address = HostPort { host: host.trim_matches(['[', ']']).to_owned(), port: facts.port };
-        Some(Remote { address, data_dir: facts.data_dir, postgres_port: facts.postgres_port })
+        let is_second = facts.second.is_some_and(|second| second.destination == store.destination);
+        let store = if is_second { StoreName::Second } else { StoreName::First };
+        Some(Remote {
+            address,
+            store,
+            data_dir: facts.data_dir,
+            postgres_port: facts.postgres_port,
+        })
     };
     find().ok_or_else(|| {
         BackupError(format!("{name} is not a reachable member with a section `backup`"))

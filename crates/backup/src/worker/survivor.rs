@@ -3,11 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::status::Detector;
 use howdah_core::text::Diagnostic;
-use howdah_core::{Lsn, Position, Problem, Timeline, WallTime};
+use howdah_core::{ClusterState, Lsn, Position, Problem, Timeline, WallTime};
 use howdah_node::NodeHandle;
 use howdah_postgres::control::ControlData;
 use howdah_postgres::local::LocalPostgres;
@@ -15,25 +18,35 @@ use howdah_postgres::{files, history};
 
 use super::store;
 use crate::branches::Branch;
-use crate::{Engine, Result, file_name, wal, work_dir};
+use crate::pgbackrest::PgBackRest;
+use crate::{BackupError, Engine, Result, file_name, wal, work_dir};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The history on which the lost members have archived last.
-#[derive(Debug)]
 pub struct Archived {
+    engine: PgBackRest,
     path: WalPath,
     catalog: Catalog,
+    /// The highest number, including those that a copy of the cluster has used.
+    pub highest_timeline: Timeline,
 }
 
 impl Archived {
-    pub async fn read(node: &NodeHandle) -> Result<Self> {
-        let engine = store::engine(node, 0)?;
-        let contents = engine.contents().await?;
-        Ok(Self { path: Branch::newest(&engine, &contents).await?.path, catalog: contents.catalog })
+    pub async fn read(
+        node: &NodeHandle,
+        config: &BackupConfig,
+        state: &ClusterState,
+    ) -> Result<Self> {
+        let engine = store::engine(node, config, 0)?;
+        let mut contents = engine.contents().await?;
+        let highest_timeline = contents.newest_timeline();
+        contents.history_files.retain(|timeline| !state.is_foreign_in_archive(*timeline));
+        let path = Branch::newest(&engine, &contents).await?.path;
+        Ok(Self { engine, path, catalog: contents.catalog, highest_timeline })
     }
 
-    /// The highest number.
+    /// The timeline on which the cluster has archived last.
     pub fn timeline(&self) -> Timeline {
         self.path.timeline
     }
@@ -56,8 +69,7 @@ impl Archived {
             work_dir(node.data_dir()).join(format!("last-{:016x}", howdah_node::clock::boot().0));
         let name = file_name(self.path.segment(Lsn(end.lsn.0 - 1)), self.path.segment_size);
         crate::create_dir(&dir)?;
-        let fetched =
-            wal::fetch(&store::engine(node, 0)?, node.data_dir(), &name, &dir.join(&name)).await;
+        let fetched = wal::fetch(&self.engine, node.data_dir(), &name, &dir.join(&name)).await;
         let (path, in_dir) = (self.path.clone(), dir.clone());
         let major = node.state().members.get(&node.me).map_or(0, |it| it.postgres_major);
         let search = move || wal::scan(in_dir, &path).last_commit(end.lsn, 1, major);
@@ -84,22 +96,56 @@ pub async fn fetch_archived_wal(node: &NodeHandle, postgres: &LocalPostgres) {
     node.problems.set(Detector::Recovery, None);
 }
 
-async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Result<()> {
-    let (engine, data_dir) = (store::engine(node, postgres.install().major)?, node.data_dir());
+/// Fails unless this store has the last segment before `end`.
+async fn read_until(node: &NodeHandle, config: &BackupConfig, end: Position) -> Result<Archived> {
+    let engine = store::engine(node, config, 0)?;
     let contents = engine.contents().await?;
     let path = Branch::of(&engine, &contents, end.timeline).await?.path;
+    if contents.catalog.reach(&path, Lsn(end.lsn.0.saturating_sub(1))).end < end.lsn {
+        return Err(BackupError(format!(
+            "the WAL in {} ends before {}",
+            config.destination, end.lsn
+        )));
+    }
+    Ok(Archived {
+        engine,
+        path,
+        highest_timeline: contents.newest_timeline(),
+        catalog: contents.catalog,
+    })
+}
+
+async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Result<()> {
+    let data_dir = node.data_dir();
     let (own, _) =
         postgres.data.disk_end(&ControlData::read(postgres.install(), data_dir).await?).await?;
-    let archived = Archived { path, catalog: contents.catalog };
-    // Another survivor can replay it.
-    if own.lsn >= end.lsn || archived.continues(own).is_none_or(|reached| reached.lsn < end.lsn) {
-        return Ok(());
+    let (mut answers, mut outcomes) = (FuturesUnordered::new(), Vec::new());
+    for config in store::configured(&node.config)?.stores() {
+        answers.push(read_until(node, config, end));
     }
+    let archived = loop {
+        match answers.next().await {
+            Some(Ok(_)) if own.lsn >= end.lsn => return Ok(()),
+            Some(Ok(archived))
+                if archived.continues(own).is_some_and(|reached| reached.lsn >= end.lsn) =>
+            {
+                break archived;
+            }
+            Some(outcome) => outcomes.push(outcome.map(drop)),
+            // If a store has the WAL, but it does not continue this member's, another survivor can replay it.
+            None => return outcomes.into_iter().reduce(Result::or).unwrap_or(Ok(())),
+        }
+    };
+    drop(answers);
     tracing::info!(from = %own, to = %end, "fetching the WAL that only the archive has");
     write_histories(data_dir, &archived.path, own.timeline)?;
     for segment in archived.path.segments_from(own.lsn).take_while(|it| it.lsn < end.lsn) {
-        wal::fetch_into_pg_wal(&engine, data_dir, &file_name(segment, archived.path.segment_size))
-            .await?;
+        wal::fetch_into_pg_wal(
+            &archived.engine,
+            data_dir,
+            &file_name(segment, archived.path.segment_size),
+        )
+        .await?;
     }
     Ok(files::sync_dir(&data_dir.join("pg_wal"))?)
 }

@@ -23,21 +23,23 @@ const DRILL_AGE_MS: u64 = 600_000;
 impl Worker {
     pub(super) async fn run_tasks(&self) {
         let own_run = |view: &ClusterView<'_>| {
-            view.own_backup_task().filter(|_| self.archive_of(view.state).is_some()).cloned()
+            let run = view.own_backup_task()?;
+            Some((run.clone(), self.store_of(view.state, run)?))
         };
         loop {
             if let Err(why) = drill::clean(self.node.data_dir()).await {
                 tracing::warn!(%why, "cannot remove the data of a restore drill");
             }
-            let run = self.node.until(own_run).await;
+            let (run, store) = self.node.until(own_run).await;
 
             let is_withdrawn = |view: &ClusterView<'_>| {
-                own_run(view).is_none_or(|it| it.id != run.id).then_some(())
+                own_run(view).is_none_or(|(own, _)| own.id != run.id).then_some(())
             };
             tokio::select! {
                 biased;
                 () = self.node.until(is_withdrawn) => {}
-                () = Box::pin(self.complete(&run)) => {}
+                () = Box::pin(store.complete(&run)) => {}
+                never = Box::pin(self.complete_other_archive(&run)) => match never {},
             }
             self.publish(|facts| facts.progress = None);
             if matches!(run.task, Task::Restore(_)) {
@@ -98,7 +100,7 @@ impl Worker {
     }
 
     async fn catalog(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Catalog> {
-        let catalog = store::contents(&self.node, engine).await?.catalog;
+        let catalog = store::contents(&self.node, &self.config, engine).await?.catalog;
         *since = Some(catalog.recoverable_since(&self.path()?).unwrap_or_default());
         Ok(catalog)
     }
@@ -152,7 +154,7 @@ impl Worker {
     async fn drill(&self, site: &Site<'_, impl Engine>) -> Result<Done> {
         let engine = site.engine;
         flush(&self.node).await;
-        let mut contents = store::contents(&self.node, engine).await?;
+        let mut contents = store::contents(&self.node, &self.config, engine).await?;
         let (branch, mut at) = (
             Branch::newest(engine, &contents).await?,
             clock::wall().0.saturating_sub(DRILL_AGE_MS),
@@ -165,7 +167,7 @@ impl Worker {
             flush(&self.node).await;
             at = clock::wall().0 + 1;
             flush(&self.node).await;
-            contents = store::contents(&self.node, engine).await?;
+            contents = store::contents(&self.node, &self.config, engine).await?;
         }
         let plan = plan::plan(engine, &contents, Request::new(Target::Time(at * 1000)), "").await?;
         let forecast = forecast(site, &plan, &contents.catalog).await?;

@@ -37,6 +37,9 @@ pub struct RunnerArgs {
     /// Member that does the work (default: a standby)
     #[arg(long, value_name = "NAME")]
     pub member: Option<String>,
+    /// With two stores: the one to use (default: the first one that works)
+    #[arg(long, value_name = "STORE", value_parser = ["first", "second"])]
+    pub store: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -67,7 +70,13 @@ pub struct RestoreArgs {
     /// Backup to begin with (default: the newest one before the target)
     #[arg(long, value_name = "LABEL")]
     pub from: Option<String>,
-    /// With --latest or --undo: end before a gap in the archive
+    /// With two stores: the one to read (default: the first one that reaches the target)
+    #[arg(long, value_name = "STORE", value_parser = ["first", "second"], conflicts_with_all = ["cancel", "discard"])]
+    pub store: Option<String>,
+    /// With --to-dir: read a bucket with versions as it was at this time, for example before the archive was deleted
+    #[arg(long, value_name = "TIME", value_parser = time, requires = "to_dir")]
+    pub store_as_of: Option<Timestamp>,
+    /// With --latest or --undo: end before a gap in the archive, or without the WAL that only the other store has
     #[arg(long)]
     pub accept_gap: bool,
     /// Leave the cluster as it is, and start a private server with the restored data in this new directory; run it on

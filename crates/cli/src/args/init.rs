@@ -40,6 +40,9 @@ pub struct InitArgs {
     /// With --from-backup: name of the archive, if the destination has several
     #[arg(long, value_name = "NAME", requires = "from_backup")]
     pub archive: Option<String>,
+    /// With --from-backup: read a bucket with versions as it was at this time, for example before the archive was deleted
+    #[arg(long, value_name = "TIME", value_parser = super::backup::time, requires = "from_backup")]
+    pub store_as_of: Option<jiff::Timestamp>,
     /// Create a standby cluster of these servers; name each one that can be the primary
     #[arg(
         long,

@@ -3,6 +3,9 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
+use howdah_core::cluster::backup::stores::StoreName;
+use howdah_core::level::V0_5_0;
+use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
 use howdah_rpc::control::{BackupKeyRequest, BackupTask, BackupsRequest, StartBackupTaskRequest};
 
@@ -40,13 +43,14 @@ impl ProgressLines {
 }
 
 pub(super) async fn run(global: &Global, command: BackupCommand) -> Result<u8, Failure> {
-    let mut client = client::reach(&client::endpoints(global)?).await?.client;
+    let client::Reached { mut client, status, .. } =
+        client::reach(&client::endpoints(global)?).await?;
     let (task, runner) = match command {
         BackupCommand::List => {
             let view =
                 BackupsView::from(client.backups(BackupsRequest::default()).await?.into_inner());
             output::print(&render(global.output, &view, || view.text())?)?;
-            return Ok(if view.store_error.is_some() { REFUSED } else { DONE });
+            return Ok(if view.has_store_error() { REFUSED } else { DONE });
         }
         BackupCommand::Key => {
             let view =
@@ -59,10 +63,23 @@ pub(super) async fn run(global: &Global, command: BackupCommand) -> Result<u8, F
         BackupCommand::Expire(runner) => ("expire", runner),
         BackupCommand::Drill(runner) => ("drill", runner),
     };
-    let request =
-        StartBackupTaskRequest { task: task.to_owned(), member: runner.member.unwrap_or_default() };
+    let request = StartBackupTaskRequest {
+        task: task.to_owned(),
+        member: runner.member.unwrap_or_default(),
+        store: named_store(&status, runner.store.as_deref())?,
+    };
     let task = client.start_backup_task(request).await?.into_inner();
     report(global, until_ended(global, task).await?)
+}
+
+/// The value of `--store` for a request. A member of an earlier version would ignore it.
+pub(super) fn named_store(status: &ClusterReport, name: Option<&str>) -> Result<String, Failure> {
+    if name == Some(StoreName::Second.as_str()) && status.feature_level < V0_5_0 {
+        return Err(Failure::Refused(
+            "a second store needs version 0.5.0 on all members".to_owned(),
+        ));
+    }
+    Ok(name.unwrap_or_default().to_owned())
 }
 
 /// The task does not depend on this command, so a lost connection is replaced.

@@ -41,7 +41,7 @@ impl DoctorView {
 }
 
 pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
-    let view = examine(global).await?;
+    let view = Box::pin(examine(global)).await?;
     output::print(&output::render(global.output, &view, || view.text())?)?;
     Ok(if view.healthy { DONE } else { REFUSED })
 }

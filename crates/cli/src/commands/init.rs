@@ -258,7 +258,7 @@ fn installation(args: &InitArgs, dir: &Path, member: &MemberArg) -> Installation
         raft_dir: args.raft_dir.clone(),
         data_dir: is_server.then(|| args.data_dir.clone()),
         postgres_port: is_server.then_some(args.postgres_port),
-        backups: args.from_backup.clone().filter(|_| is_server),
+        backups: args.from_backup.iter().filter(|_| is_server).cloned().collect(),
     }
 }
 

@@ -236,7 +236,7 @@ fn write_archive(
 pub(super) async fn run(global: &Global, args: &ReportArgs) -> Result<u8, Failure> {
     let (mut collected, now) = (Collected::default(), jiff::Timestamp::now());
     let (config, _) = doctor::local_problems(global);
-    collected.add("doctor.txt", doctor::examine(global).await.map(|view| view.text()));
+    collected.add("doctor.txt", Box::pin(doctor::examine(global)).await.map(|view| view.text()));
     let reached = async {
         let endpoints = client::endpoints(global)?;
         Ok::<_, Failure>((client::reach(&endpoints).await?, endpoints))

@@ -8,7 +8,7 @@ use howdah_rpc::control::{BackupsRequest, RestoreRequest};
 use tokio::time::Instant;
 
 use super::act::{Confirm, confirm};
-use super::backup::{report, until_ended};
+use super::backup::{named_store, report, until_ended};
 use crate::args::{Format, Global, RestoreArgs};
 use crate::client;
 use crate::failure::{DONE, Failure};
@@ -25,6 +25,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
         from_backup: args.from.clone().unwrap_or_default(),
         accept_gap: args.accept_gap,
         dry_run: false,
+        store: named_store(&status, args.store.as_deref())?,
     };
     if args.discard {
         let members = client
@@ -62,7 +63,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
             &Confirm::Type(&status.scope),
             false,
         )?;
-        request.from_backup = view.backup;
+        (request.from_backup, request.store) = (view.backup, view.store.unwrap_or_default());
     }
     let Some(task) = client.restore(request).await?.into_inner().task else {
         let text = || {

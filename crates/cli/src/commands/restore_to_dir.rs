@@ -5,11 +5,11 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use howdah_backup::plan::Request;
-use howdah_backup::private::{self, PrivateRestore};
+use howdah_backup::private::{self, PrivateRestore, Sources};
 use howdah_backup::progress::Meter;
 use howdah_config::Config;
-use howdah_core::Lsn;
 use howdah_core::cluster::backup::Target;
+use howdah_core::{Lsn, Timeline};
 use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{BackupsRequest, RestoreRequest};
 use nix::unistd::{Gid, Uid, initgroups, setgid, setuid};
@@ -41,25 +41,38 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, dir: &Path) -> Result<u8,
     let root = std::path::absolute(dir).map_err(Failure::io(dir.display()))?;
     private::check_dir(&root).map_err(refused)?;
     // Without the cluster, the commits that are archived already can still be restored.
-    let archived_until = block_on(archive_now(global)).ok();
+    let of_log = args.store_as_of.is_none().then(|| block_on(archive_now(global)).ok()).flatten();
+    let sources = Sources {
+        store: args.store.clone().unwrap_or_default(),
+        as_of: args.store_as_of,
+        ..of_log.unwrap_or_default()
+    };
     if let Some(user) = drop_to(&config)? {
         if !args.dry_run {
             give_to(&root, &user).map_err(Failure::io(root.display()))?;
         }
         become_user(&user).map_err(Failure::io(format!("cannot become the user {}", user.2)))?;
     }
-    let view = block_on(restore(global, args, (&config, &root), archived_until))?;
+    let view = block_on(restore(global, args, (&config, &root), &sources))?;
     output::print(&render(global.output, &view, || view.text())?)?;
     Ok(DONE)
 }
 
-/// Returns the position up to which the archive is complete.
-async fn archive_now(global: &Global) -> Result<Lsn, Failure> {
+/// Returns what the cluster's log says about the archives.
+async fn archive_now(global: &Global) -> Result<Sources, Failure> {
     let mut client = client::reach(&client::endpoints(global)?).await?.client;
     let action = Some(Action::ArchiveNow(true));
     // It fails without a leader, and for a member of an earlier release.
     let _ = client.restore(RestoreRequest { action, ..RestoreRequest::default() }).await;
-    Ok(Lsn(client.backups(BackupsRequest { tasks_only: true }).await?.into_inner().archived_lsn))
+    let first = client.backups(BackupsRequest { tasks_only: true }).await?.into_inner();
+    let stores = [&first].into_iter().chain(first.second.as_deref());
+    Ok(Sources {
+        archived_until: stores
+            .map(|store| (store.destination.clone(), Lsn(store.archived_lsn)))
+            .collect(),
+        own_history: first.timelines.iter().copied().map(Timeline).collect(),
+        ..Sources::default()
+    })
 }
 
 /// Creates the directory for this user, who may not be permitted to. An existing one keeps its owner.
@@ -83,7 +96,7 @@ async fn restore(
     global: &Global,
     args: &RestoreArgs,
     (config, root): (&Config, &Path),
-    archived_until: Option<Lsn>,
+    sources: &Sources,
 ) -> Result<PrivateServerView, Failure> {
     let time = args.at.map(|at| Target::Time(at.as_microsecond().unsigned_abs()));
     let target = time.or(args.to_lsn.map(Target::Lsn)).or(args.to_name.clone().map(Target::Name));
@@ -95,9 +108,11 @@ async fn restore(
         replaces_nothing: true,
     };
     let restore =
-        Box::pin(PrivateRestore::plan(config, request, archived_until)).await.map_err(refused)?;
-    let (backup, forecast) = (&restore.plan.backup, &restore.forecast);
+        Box::pin(PrivateRestore::plan(config, &request, sources)).await.map_err(refused)?;
+    let (backup, forecast) = (&restore.offer.plan.backup, &restore.offer.forecast);
+    let has_two_stores = config.backup.as_ref().is_some_and(|backup| backup.second.is_some());
     let mut view = PrivateServerView {
+        store: has_two_stores.then(|| restore.offer.store.name.as_str().to_owned()),
         backup: backup.label.clone(),
         backup_flaw: backup.flaw.map(|it| it.to_string()),
         last_commit: forecast.last_commit.map(|at| at.to_string()),

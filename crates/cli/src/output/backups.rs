@@ -31,12 +31,14 @@ pub struct BackupsView {
     recoverable_since: Option<String>,
     next_backup: Option<String>,
     backups: Vec<BackupView>,
-    pub store_error: Option<String>,
+    store_error: Option<String>,
     tasks: Vec<TaskView>,
     previous_data_on: Vec<String>,
     /// That of the major version before the last upgrade.
     #[serde(skip_serializing_if = "Option::is_none")]
     old_archive: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    second: Option<Box<BackupsView>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -68,10 +70,16 @@ pub struct TaskView {
     progress: Option<String>,
     progress_percent: Option<u32>,
     remaining_ms: Option<u64>,
+    /// Set if there are two stores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    destination: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 pub struct PlanView {
+    /// Set if there are two stores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
     pub backup: String,
     timeline: u32,
     last_commit: Option<String>,
@@ -101,6 +109,7 @@ impl From<BackupsResponse> for BackupsView {
             tasks: it.tasks.into_iter().map(TaskView::from).collect(),
             previous_data_on: it.previous_data_on,
             old_archive: given(it.old_archive),
+            second: it.second.map(|second| Box::new((*second).into())),
         }
     }
 }
@@ -145,6 +154,7 @@ impl From<BackupTask> for TaskView {
             progress,
             progress_percent,
             remaining_ms,
+            destination: given(it.destination),
         }
     }
 }
@@ -152,6 +162,7 @@ impl From<BackupTask> for TaskView {
 impl From<RestorePlan> for PlanView {
     fn from(it: RestorePlan) -> Self {
         Self {
+            store: given(it.store),
             backup: it.backup,
             timeline: it.timeline,
             last_commit: given(it.last_commit),
@@ -172,6 +183,9 @@ impl From<RestorePlan> for PlanView {
 /// The result of `howdah restore --to-dir`.
 #[derive(Debug, Serialize)]
 pub struct PrivateServerView {
+    /// Set if there are two stores.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
     pub backup: String,
     pub backup_flaw: Option<String>,
     pub last_commit: Option<String>,
@@ -188,6 +202,7 @@ impl PrivateServerView {
         let planned = |text: String| self.connect.is_none().then_some(text);
         let space = format!("{} needed, {} free", bytes(self.space_bytes), bytes(self.free_bytes));
         fields([
+            ("Store", self.store.clone()),
             ("Backup", Some(self.backup.clone())),
             ("Warning", self.backup_flaw.as_ref().map(|flaw| format!("this backup {flaw}"))),
             ("Last commit", Some(self.last_commit.as_deref().unwrap_or(UNKNOWN_COMMIT).to_owned())),
@@ -208,7 +223,24 @@ fn fields<const N: usize>(rows: [(&str, Option<String>); N]) -> String {
 }
 
 impl BackupsView {
+    pub fn has_store_error(&self) -> bool {
+        self.store_error.is_some()
+            || self.second.as_ref().is_some_and(|second| second.has_store_error())
+    }
+
     pub fn text(&self) -> String {
+        let Some(second) = &self.second else { return self.text_of_store(&self.tasks) };
+        format!(
+            "First store\n{}\nSecond store\n{}",
+            self.text_of_store(&self.tasks),
+            second.text_of_store(&self.tasks)
+        )
+    }
+
+    fn text_of_store(&self, tasks: &[TaskView]) -> String {
+        let last_task = tasks
+            .iter()
+            .rfind(|task| task.destination.as_ref().is_none_or(|it| *it == self.destination));
         let wal = self.archived_lsn.as_ref().zip(self.archived_at.as_ref());
         let wal = wal.map(|(lsn, at)| {
             format!("archived up to {lsn} at {at}; {} segments are waiting", self.waiting_segments)
@@ -235,7 +267,7 @@ impl BackupsView {
                     ),
                 ),
                 ("Next backup", self.next_backup.clone()),
-                ("Last task", self.tasks.last().map(TaskView::sentence)),
+                ("Last task", last_task.map(TaskView::sentence)),
                 ("Previous data", (!self.previous_data_on.is_empty()).then_some(previous)),
                 (
                     "Old archive",
@@ -282,6 +314,8 @@ impl BackupsView {
 impl TaskView {
     fn sentence(&self) -> String {
         let Self { what, member, text, .. } = self;
+        let what =
+            self.destination.as_ref().map_or(what.clone(), |store| format!("{what} ({store})"));
         match (&self.ended, self.done) {
             (None, _) => {
                 let progress = self.progress.as_ref().map(|it| format!(", {it}"));
@@ -316,6 +350,7 @@ impl PlanView {
             )
         };
         fields([
+            ("Store", self.store.clone()),
             (
                 "Backup",
                 Some(format!(

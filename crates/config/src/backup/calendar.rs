@@ -130,7 +130,7 @@ pub(crate) fn read_cluster_wide(dcs: &Section<'_>) -> BackupSettings {
 }
 
 /// Reads the keys, and reports invalid values.
-fn texts(section: &Section<'_>) -> Texts {
+pub(super) fn texts(section: &Section<'_>) -> Texts {
     let read = |key: &str| Some((key.to_owned(), section.text(key)?));
     let texts: Texts = KEYS.into_iter().filter_map(read).collect();
     for (key, text) in texts.iter().filter(|(key, _)| section.has(key)) {

@@ -6,7 +6,7 @@ use crate::Secret;
 use crate::reader::Section;
 
 /// The beginnings of the options on which the archive, the retention or a restore depends.
-const RESERVED: [&str; 28] = [
+const RESERVED: [&str; 29] = [
     "archive-async",
     "archive-check",
     "archive-copy",
@@ -29,6 +29,7 @@ const RESERVED: [&str; 28] = [
     "repo1-host",
     "repo1-path",
     "repo1-retention-",
+    "repo1-target-time",
     "repo1-type",
     "repo1-s3-bucket",
     "repo1-gcs-bucket",

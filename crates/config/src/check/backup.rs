@@ -6,7 +6,7 @@ use howdah_postgres::judge;
 use nix::unistd::User;
 
 use super::Checker;
-use crate::backup::Store;
+use crate::backup::{BackupConfig, Store};
 
 /// Earlier versions can neither verify IP addresses in certificates nor use a directory on another member.
 const MIN_VERSION: (u32, u32) = (2, 55);
@@ -25,13 +25,6 @@ impl Checker<'_> {
             .split('.')
             .map(|it| it.parse().unwrap_or(0));
         let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-        let has_dots = matches!(&backup.store, Store::S3 { bucket, .. } if bucket.contains('.'));
-        if has_dots && !(backup.has_path_style && version >= DOTS_VERSION) {
-            let what =
-                "pgBackRest cannot verify the certificate for a bucket with dots in its name";
-            let remedy = "use another bucket, or pgBackRest 2.58 or later with `uri_style: path`";
-            self.add("backup.destination_path", what.to_owned(), remedy.to_owned());
-        }
         if version < MIN_VERSION {
             let what =
                 format!("pgBackRest {}.{} or later is not installed", MIN_VERSION.0, MIN_VERSION.1);
@@ -39,13 +32,21 @@ impl Checker<'_> {
                 "run `apt install pgbackrest`; Debian 12 needs the PostgreSQL project's package";
             self.add("backup.program", what, remedy.to_owned());
         }
+        backup.stores().for_each(|store| self.backup_store(store, version, user));
+    }
+
+    fn backup_store(&mut self, backup: &BackupConfig, version: (u32, u32), user: &User) {
+        let (config, key) = (self.config, &format!("{}.destination_path", backup.section()));
+        let has_dots = matches!(&backup.store, Store::S3 { bucket, .. } if bucket.contains('.'));
+        if has_dots && !(backup.has_path_style && version >= DOTS_VERSION) {
+            let what =
+                "pgBackRest cannot verify the certificate for a bucket with dots in its name";
+            let remedy = "use another bucket, or pgBackRest 2.58 or later with `uri_style: path`";
+            self.add(key, what.to_owned(), remedy.to_owned());
+        }
         let is_local = backup.host().is_none_or(|host| *host == config.name);
-        if matches!(backup.store, Store::Directory { .. }) && is_local {
-            self.writable_parent(
-                "backup.destination_path",
-                &Path::new(&backup.path).join("backup"),
-                Some(user),
-            );
+        if backup.is_directory() && is_local {
+            self.writable_parent(key, &Path::new(&backup.path).join("backup"), Some(user));
         }
     }
 }

@@ -36,6 +36,8 @@ const fn at_least(ms: u64) -> Kind {
 const ANY_NUMBER: Kind = Number(i64::MIN, i64::MAX);
 const U32: i64 = u32::MAX as i64;
 const I32: i64 = i32::MAX as i64;
+const FOR_SECOND_STORE: &str = "Like the same key in `backup`, for the second store.";
+const AS_FIRST_STORE: Unset = Derived("as for the first store");
 const PASSWORD_FILE: &str = "File with the password. Other users must not be able to read it.";
 
 #[rustfmt::skip]
@@ -148,8 +150,33 @@ pub const KEYS: &[Key] = &[
     own("backup.port", Number(1, 65_535), Fixed("8432"), Restart, "Port on which the leader serves a standby's backup, and `host` serves its directory."),
     own("backup.program", Text("path or name"), Fixed("pgbackrest"), Restart, "pgBackRest, version 2.55 or later; 2.60 for PostgreSQL 19."),
     own("backup.options.NAME", Text("as in pgbackrest.conf"), Nothing, Restart, "Any other [option of pgBackRest](backup-stores.md#other-options)."),
+    own("backup.second.destination_path", Text("absolute path, `s3://`, `gs://` or `azure://BUCKET/PATH`"), Nothing, Restart, "A [second store](second-store.md), which gets all WAL, and backups of its own."),
+    own("backup.second.host", Name(46), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.file_system", Choice(&["posix", "smb"]), Fixed("posix"), Restart, FOR_SECOND_STORE),
+    own("backup.second.endpoint_url", Text("URL"), Derived("that of the provider"), Restart, FOR_SECOND_STORE),
+    own("backup.second.endpoint_ca", Pem, Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.uri_style", Choice(&["auto", "host", "path"]), Fixed("auto"), Restart, FOR_SECOND_STORE),
+    own("backup.second.region", Text("text"), Fixed("us-east-1"), Restart, FOR_SECOND_STORE),
+    own("backup.second.s3_credentials.access_key_id_file", Text("path"), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.s3_credentials.secret_access_key_file", Text("path"), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.s3_credentials.session_token_file", Text("path"), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.s3_credentials.inherit_from_iam_role", Boolean, Fixed("false"), Restart, FOR_SECOND_STORE),
+    own("backup.second.s3_encryption.kms_key_id", Text("text"), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.s3_encryption.customer_key_file", Text("path"), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.google_credentials.application_credentials_file", Pem, Derived("the account of the machine"), Restart, FOR_SECOND_STORE),
+    own("backup.second.azure_credentials.storage_account", Text("text"), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.azure_credentials.storage_key_file", Text("path"), Nothing, Restart, FOR_SECOND_STORE),
+    own("backup.second.schedule", Text("cron expression"), AS_FIRST_STORE, Restart, FOR_SECOND_STORE),
+    own("backup.second.full_schedule", Text("cron expression, or `never`"), AS_FIRST_STORE, Restart, FOR_SECOND_STORE),
+    own("backup.second.drill", Text("cron expression, or `never`"), AS_FIRST_STORE, Restart, FOR_SECOND_STORE),
+    own("backup.second.time_zone", Text("name, such as `Europe/Madrid`"), AS_FIRST_STORE, Restart, FOR_SECOND_STORE),
+    own("backup.second.retention_policy", Text("number with `d`, `w` or `m` (31 days)"), AS_FIRST_STORE, Restart, FOR_SECOND_STORE),
+    own("backup.second.encryption", Choice(&["none", "AES256"]), AS_FIRST_STORE, Restart, FOR_SECOND_STORE),
+    own("backup.second.encryption_key_file", Text("path"), AS_FIRST_STORE, Restart, FOR_SECOND_STORE),
+    own("backup.second.options.NAME", Text("as in pgbackrest.conf"), Nothing, Restart, "Options for the second store. It inherits those of `backup.options` whose names do not begin with `repo`."),
     own("backup.bootstrap.archive", Text("name"), Derived("the only one in the destination"), NewCluster, "If this section exists, the first data is [restored from this archive](restore.md#create-a-cluster-from-a-backup)."),
     own("backup.bootstrap.time", Text("time with an offset, or `latest`"), Fixed("latest"), NewCluster, "The last moment whose commits are restored."),
+    own("backup.bootstrap.store_as_of", Text("time with an offset"), Nothing, NewCluster, "The archive is read as it was at this time, from a [bucket with versions](backup-stores.md#locked-buckets)."),
     own("backup.bootstrap.follow", Boolean, Fixed("false"), NewCluster, "The cluster is a [standby cluster](standby-clusters.md#follow-an-archive) that continues to read this archive."),
     own("backup.bootstrap.accept_gap", Boolean, Fixed("false"), NewCluster, "With `latest`, the restore ends before a missing segment instead of failing."),
     key("postgresql.listen", Text("HOST[,HOST...][:PORT]"), Fixed("127.0.0.1:5432"), Restart, "Addresses on which PostgreSQL listens. `*` means all."),

@@ -6,7 +6,7 @@ use crate::parameters;
 use crate::value::{Entry, Value};
 
 /// In these sections, an unknown key is always an error, because they were written for Howdah.
-const OWN_SECTIONS: [&str; 5] = ["backup", "raft", "tls", "proxy", "pgbouncer"];
+const OWN_SECTIONS: [&str; 6] = ["backup", "backup.second", "raft", "tls", "proxy", "pgbouncer"];
 
 impl Section<'_> {
     /// Checks this section and those below it. Call it last, when the sections that the user has named are known.

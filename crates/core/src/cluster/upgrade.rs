@@ -89,6 +89,8 @@ pub struct Previous {
     /// See [`ClusterState::archive_group`].
     pub archive_group: ClusterId,
     pub archive: Option<Archive>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_archive: Option<Archive>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,7 +38,9 @@ pub use progress::{Delay, DelayWatch, WalClock};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};
 pub use restart::{RestartConditions, RestartOrder};
-pub use sent::{BackupFacts, CopyProgress, MemberStatus, ProxyReport, ReceivedStatus, WalSender};
+pub use sent::{
+    BackupFacts, CopyProgress, MemberStatus, ProxyReport, ReceivedStatus, StoreFacts, WalSender,
+};
 pub use view::{ClusterView, NotWritable};
 
 /// A fact that another process has reported.

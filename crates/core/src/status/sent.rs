@@ -134,24 +134,46 @@ pub struct ProxyReport {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BackupFacts {
-    pub destination: String,
+    #[serde(flatten)]
+    pub first: StoreFacts,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second: Option<StoreFacts>,
     pub port: u16,
     pub data_dir: PathBuf,
     pub postgres_port: u16,
-    pub can_use_store: bool,
-    /// Why the leader's last attempts to archive have failed.
-    pub archive_error: Option<String>,
     pub has_previous_data: bool,
     /// On the volume of the data, rounded down.
     pub free_bytes: u64,
-    /// Whether this standby has the segment that the leader lacks.
-    pub has_segment: Option<(Position, bool)>,
-    /// The standby that is to archive this segment, which the leader lacks.
-    pub delegated: Option<(MemberName, Position)>,
     /// The common name in this member's certificate, by which pgBackRest admits it; empty if there is none.
     pub certificate_name: Option<String>,
     /// The id of the task that this member runs, and how far it has got.
     pub progress: Option<(u64, crate::cluster::backup::progress::TaskProgress)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StoreFacts {
+    pub destination: String,
+    pub can_use_store: bool,
+    /// Why the leader's last attempts to archive have failed.
+    pub archive_error: Option<String>,
+    /// The leader has waited unusually long for the store to accept a segment.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_slow: bool,
+    /// Whether this standby has the segment that the leader lacks.
+    pub has_segment: Option<(Position, bool)>,
+    /// The standby that is to archive this segment, which the leader lacks.
+    pub delegated: Option<(MemberName, Position)>,
+}
+
+impl BackupFacts {
+    pub fn stores(&self) -> impl Iterator<Item = &StoreFacts> {
+        [&self.first].into_iter().chain(&self.second)
+    }
+
+    pub fn store(&self, destination: &str) -> Option<&StoreFacts> {
+        self.stores().find(|store| store.destination == destination)
+    }
 }
 
 impl MemberStatus {

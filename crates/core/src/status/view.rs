@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    BackupFacts, GroupNode, MemberState, MemberStatus, RaftStatus, ReceivedStatus, Reported, Voters,
+    BackupFacts, GroupNode, MemberState, MemberStatus, RaftStatus, ReceivedStatus, Reported,
+    StoreFacts, Voters,
 };
 use crate::cluster::ClusterState;
+use crate::cluster::backup::Archive;
 use crate::cluster::journal::{OutageCause, WriteRefusal};
 use crate::cluster::operation::{OperationError, Success};
 use crate::cluster::peer::PeerView;
@@ -246,10 +248,26 @@ impl<'a> ClusterView<'a> {
         sync.elections.voters.contains(&Standby { member: name.clone(), data_id: status.data_id })
     }
 
-    /// The number of complete WAL segments that are not archived yet.
+    /// The number of complete WAL segments that no store has yet.
     pub fn waiting_segments(&self) -> u64 {
-        let known = self.state.backups.archive.as_ref().zip(self.leader_lsn());
-        known.map_or(0, |(archive, end)| end.bytes_since(archive.next.lsn) / archive.segment_size)
+        self.state.backups.foremost().map_or(0, |archive| self.segments_waiting_for(archive))
+    }
+
+    pub fn segments_waiting_for(&self, archive: &Archive) -> u64 {
+        self.leader_lsn().map_or(0, |end| archive.segments_until(end))
+    }
+
+    /// What this member says about the store with this destination.
+    pub fn store_facts(&self, member: &MemberName, destination: &str) -> Option<&StoreFacts> {
+        self.recent_status(member)?.backups.as_ref()?.store(destination)
+    }
+
+    /// Whether the leader can read this store, and keeps its archive up to date.
+    pub fn store_works(&self, archive: &Archive) -> bool {
+        let facts = self.store_facts(self.leader().unwrap_or(self.me), &archive.destination);
+        facts.is_some_and(|facts| {
+            facts.can_use_store && facts.archive_error.is_none() && !facts.is_slow
+        }) && !self.state.backups.catches_up(archive)
     }
 
     /// The facts of the members whose status is recent, and which have a section `backup`.

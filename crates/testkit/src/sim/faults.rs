@@ -65,6 +65,7 @@ impl Sim {
         self.request_upgrades();
         self.disturb_sites();
         self.disturb_source();
+        self.disturb_stores();
         self.let_outsiders_act();
         self.begin_lasting_faults();
         if self.datagrams.is_some() && self.chance.once_in(150) {

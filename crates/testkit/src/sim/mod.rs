@@ -37,6 +37,7 @@ mod sequences;
 mod settings;
 mod sites;
 pub mod standby_cluster;
+mod stores;
 mod support;
 mod take_over;
 pub mod trial;
@@ -127,6 +128,7 @@ pub struct Sim {
     restores: restore::Restores,
     upgrades: upgrade::Upgrades,
     sites: sites::Sites,
+    stores: stores::Stores,
     /// The source, if the cluster begins as a standby cluster.
     foreign: Option<standby_cluster::Foreign>,
     begins_sequences: bool,
@@ -173,6 +175,7 @@ impl Sim {
             restores: restore::Restores::default(),
             upgrades: upgrade::Upgrades::default(),
             sites: sites::Sites::default(),
+            stores: stores::Stores::default(),
             foreign: None,
             begins_sequences: false,
             interruptions: interruptions::Interruptions::default(),
@@ -318,6 +321,7 @@ impl Sim {
         self.deliver();
         self.promote_late();
         self.run_source();
+        self.run_archivers();
         // Before the guards act, because a resumed server may write for a moment after its deadline.
         self.write_and_stream();
         self.acknowledge();

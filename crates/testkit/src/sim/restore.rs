@@ -98,7 +98,14 @@ impl Sim {
         let (epoch, wal) = (record.epoch, machine.disk.wal.clone());
         if self.state.backups.archive.is_none() {
             let (destination, from, at) = ("/backups".to_owned(), Position::default(), WallTime(0));
-            let open = BackupCommand::Open { epoch, destination, segment_size: 1 << 24, from, at };
+            let open = BackupCommand::Open {
+                epoch,
+                destination,
+                segment_size: 1 << 24,
+                from,
+                beside: None,
+                at,
+            };
             self.commit(Command::Backup(open));
         }
         self.restores.archive.push(wal);
@@ -112,6 +119,7 @@ impl Sim {
             backup: "b".to_owned(),
             timeline: wal.end.timeline,
             must_reach: Lsn(0),
+            needs_all_wal: false,
         };
         self.begin_task(runner, Task::Restore(plan));
         self.restores.targets.resize(self.state.backups.begun as usize, wal);
@@ -128,7 +136,8 @@ impl Sim {
 
     fn begin_task(&mut self, runner: MemberName, task: Task) {
         let (id, epoch) = (self.state.backups.begun + 1, self.state.epoch());
-        let run = Run { id, task, runner, epoch, at: WallTime(0), slot: None, attempt: 0 };
+        let run =
+            Run { id, task, runner, epoch, at: WallTime(0), slot: None, attempt: 0, store: None };
         self.commit(Command::Backup(BackupCommand::Begin(run)));
     }
 

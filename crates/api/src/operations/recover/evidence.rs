@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use howdah_backup::worker::store;
 use howdah_backup::worker::survivor::Archived;
+use howdah_config::backup::BackupConfig;
 use howdah_consensus::Survey;
 use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::peer::PeerData;
@@ -79,7 +81,9 @@ pub(super) struct FromArchive {
     pub timeline: Timeline,
     /// The end of the WAL that a survivor replays from it, and the time of the last commit.
     pub replayed: Option<(Position, Option<WallTime>)>,
-    pub warning: Option<String>,
+    /// The time of the last commit in the archive, if no survivor has that commit.
+    pub last_commit: Option<WallTime>,
+    pub warnings: Vec<String>,
 }
 
 pub(super) async fn archive(
@@ -90,17 +94,52 @@ pub(super) async fn archive(
     if state.backups.archive.is_none() {
         return FromArchive::default();
     }
-    let read = timeout(STORE_LIMIT, Archived::read(node)).await;
-    match read.map_err(|_| "no answer".to_owned()).and_then(|it| it.map_err(|why| why.0)) {
-        Ok(archived) => compare(node, state, members, &archived).await,
+    let stores = match store::configured(&node.config) {
+        Ok(backup) => backup.stores().collect(),
         Err(why) => {
-            let text = format!(
-                "cannot read the archive ({why}), which may have later commits than the survivors, and the timeline of an \
-                 earlier recovery"
-            );
-            FromArchive { warning: Some(text), ..FromArchive::default() }
+            return FromArchive { warnings: vec![unreadable(&why.0)], ..FromArchive::default() };
+        }
+    };
+    let (archives, warnings) = read(node, state, stores).await;
+    // In a store that has missed a later timeline, the last WAL can be from a former leader.
+    let newest = archives.iter().map(Archived::timeline).max();
+    let mut best = FromArchive::default();
+    for archived in &archives {
+        if Some(archived.timeline()) == newest {
+            let found = compare(node, state, members, archived).await;
+            best = std::cmp::max_by_key(best, found, |it| (it.replayed, it.warnings.len()));
         }
     }
+    best.timeline =
+        archives.iter().map(|archived| archived.highest_timeline).max().unwrap_or_default();
+    best.warnings.extend(warnings);
+    best
+}
+
+/// The archives that can be read, and a warning for each of the others.
+async fn read(
+    node: &NodeHandle,
+    state: &ClusterState,
+    stores: Vec<&BackupConfig>,
+) -> (Vec<Archived>, Vec<String>) {
+    let (mut pending, mut archives, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+    for config in &stores {
+        pending.push(timeout(STORE_LIMIT, Archived::read(node, config, state)));
+    }
+    for (answer, config) in futures::future::join_all(pending).await.into_iter().zip(stores) {
+        match answer.map_err(|_| "no answer".to_owned()).and_then(|it| it.map_err(|why| why.0)) {
+            Ok(archived) => archives.push(archived),
+            Err(why) => warnings.push(unreadable(&format!("{}: {why}", config.destination))),
+        }
+    }
+    (archives, warnings)
+}
+
+fn unreadable(why: &str) -> String {
+    format!(
+        "cannot read the archive ({why}), which may have later commits than the survivors, and the timeline of an \
+         earlier recovery"
+    )
 }
 
 async fn compare(
@@ -120,13 +159,15 @@ async fn compare(
     let replayed = statuses().filter_map(replayable).max().filter(|end| Some(*end) > best);
     let last_commit =
         async |end| timeout(STORE_LIMIT, archived.last_commit(node, end)).await.ok()?.ok()?;
-    let mut found = FromArchive { timeline: archived.timeline(), ..FromArchive::default() };
+    let mut found = FromArchive::default();
     if let Some(end) = replayed {
-        found.replayed = Some((end, last_commit(end).await));
+        found.last_commit = last_commit(end).await;
+        found.replayed = Some((end, found.last_commit));
     }
     if let Some(end) = archived.end().filter(|end| Some(*end) > best.max(replayed)) {
-        let until = last_commit(end).await.map_or(end.to_string(), clock::rfc3339);
-        found.warning = Some(format!(
+        found.last_commit = last_commit(end).await;
+        let until = found.last_commit.map_or(end.to_string(), clock::rfc3339);
+        found.warnings.push(format!(
             "the archive has commits up to {until} that no survivor can replay; to keep them, create a cluster with \
              `howdah init --from-backup` instead"
         ));

@@ -90,7 +90,7 @@ async fn found_group(
         // What the archive has beyond this side's data is the other side's.
         plan.overrules = Some(rival.group.group);
         archive.replayed = None;
-        archive.warning.take_if(|_| archive.timeline != howdah_core::Timeline::default());
+        archive.warnings.retain(|_| archive.timeline == howdah_core::Timeline::default());
     }
     (plan.archived, plan.archived_timeline) =
         (archive.replayed.map(|(end, _)| end), archive.timeline);

@@ -1,5 +1,7 @@
 //! The plan of a recovery, and its description for the operator.
 
+use std::time::Duration;
+
 use howdah_consensus::Survey;
 use howdah_core::cluster::operation::OperationError;
 use howdah_core::cluster::recovery::{Loss, Plan};
@@ -9,6 +11,9 @@ use howdah_node::clock;
 use howdah_rpc::control::{self, RecoverRequest, RecoverResponse};
 
 use super::evidence::{Answering, FromArchive};
+
+/// The clocks of two machines, and the time of the last contact, are less exact than this.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(3);
 
 pub(super) fn checked(
     survey: &Survey,
@@ -66,7 +71,14 @@ pub(super) fn describe(
     let mut warnings =
         if plan.overrules.is_none() { of_lost_members(state, plan) } else { Vec::new() };
     warnings.extend(
-        members.iter().filter_map(|it| of_survivor(&after, it)).chain(archive.warning.clone()),
+        members.iter().filter_map(|it| of_survivor(&after, it)).chain(archive.warnings.clone()),
+    );
+    warnings.extend(
+        archive
+            .last_commit
+            .zip(last_contact)
+            .filter(|_| plan.overrules.is_none())
+            .and_then(of_later_commit),
     );
     let ended = state.activities().filter(|activity| activity.ends_without(&plan.lost));
     warnings.extend(ended.map(|activity| format!("{activity} is cancelled")).chain(of_strict_mode));
@@ -103,6 +115,17 @@ pub(super) fn describe(
 fn shown(name: String, (end, last_commit): (Position, Option<WallTime>)) -> control::Survivor {
     let last_commit_ms = last_commit.unwrap_or_default().0;
     control::Survivor { name, timeline: end.timeline.0, lsn: end.lsn.0, last_commit_ms }
+}
+
+/// A commit after the last contact shows that the other members were at first only cut off.
+fn of_later_commit((commit, contact): (WallTime, WallTime)) -> Option<String> {
+    (commit.since(contact) > CLOCK_TOLERANCE).then(|| {
+        format!(
+            "the lost members may still be running: the archive has a commit that they made {} s after the last contact, {} s \
+             ago; switch them off first, or two primaries will accept writes",
+            commit.since(contact).as_secs(), clock::wall().since(commit).as_secs()
+        )
+    })
 }
 
 /// The warning if commits will wait after the recovery. `state` is the state after it.

@@ -69,6 +69,7 @@ impl Examined {
         let mut obstacles = survey.obstacles.clone();
         obstacles.extend(local.node.with_view(archive_obstacle));
         obstacles.extend(by_member(&all, |it| &it.obstacles));
+        let notes = [survey.notes.clone(), local.node.with_view(stores_behind)].concat();
         let keeper = keeper(&state, &all, &request.keep_old);
         self.plan.keeper = keeper.clone().ok().flatten();
         self.add([
@@ -83,7 +84,7 @@ impl Examined {
                 Precondition::ParametersAccepted,
                 unless_any(by_member(&all, |it| &it.refused), String::new()),
             ),
-            verdict(Precondition::AllIsCarriedOver, unless_any(obstacles, survey.notes.join("\n"))),
+            verdict(Precondition::AllIsCarriedOver, unless_any(obstacles, notes.join("\n"))),
             verdict(
                 Precondition::WayBack,
                 keeper.map(|keeper| way_back(&state, &all, keeper.as_ref())),
@@ -158,10 +159,31 @@ fn installed(all: &AllFindings, survey: &Survey) -> String {
 
 /// The last WAL is archived while clients wait.
 fn archive_obstacle(view: &ClusterView<'_>) -> Option<String> {
-    let fails = view.backup_facts().values().any(|facts| facts.archive_error.is_some());
+    let fails = view
+        .backup_facts()
+        .values()
+        .any(|facts| facts.stores().all(|store| store.archive_error.is_some()));
     (fails || view.waiting_segments() > MAX_WAITING_SEGMENTS).then(|| {
         "the WAL archive is not current; see `howdah doctor` and `howdah backup list`".to_owned()
     })
+}
+
+/// An upgrade needs the last WAL in only one of two stores.
+fn stores_behind(view: &ClusterView<'_>) -> Vec<String> {
+    let backups = &view.state.backups;
+    let behind = backups.archives().filter(|archive| {
+        backups.has_two_stores()
+            && (!view.store_works(archive)
+                || view.segments_waiting_for(archive) > MAX_WAITING_SEGMENTS)
+    });
+    behind
+        .map(|archive| {
+            format!(
+                "the store {} is behind, so the old archive there will stay incomplete",
+                archive.destination
+            )
+        })
+        .collect()
 }
 
 fn keeper(

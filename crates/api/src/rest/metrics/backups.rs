@@ -1,8 +1,9 @@
 //! The metrics of backups. They have samples only on members with a section `backup`.
 
 use howdah_core::WallTime;
-use howdah_core::cluster::backup::{BACKUP, Done, Task};
-use howdah_core::status::ClusterView;
+use howdah_core::cluster::backup::stores::StoreName;
+use howdah_core::cluster::backup::{Archive, BACKUP, Done, Task};
+use howdah_core::status::{BackupFacts, ClusterView};
 
 use super::Page;
 
@@ -37,7 +38,7 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
             last(false),
         );
     }
-    let archive = backups.archive.as_ref();
+    let archive = backups.foremost();
     time(
         "wal_archive_last",
         "When the last segment was archived",
@@ -75,4 +76,33 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
         _ => None,
     };
     page.optional("howdah_backup_size_bytes", "Size of the last backup in the store", stored);
+    render_stores(page, view);
+}
+
+fn render_stores(page: &mut Page<'_>, view: &ClusterView<'_>) {
+    let backups = &view.state.backups;
+    let mut gauge = |metric: &str, help: &str, value: &dyn Fn(&Archive) -> f64| {
+        page.head(metric, "gauge", help);
+        for (name, facts) in [StoreName::First, StoreName::Second]
+            .into_iter()
+            .zip(view.own.backups.iter().flat_map(BackupFacts::stores))
+        {
+            if let Some(archive) = backups.archive_in(Some(&facts.destination)) {
+                page.sample(metric, &[("store", name.as_str())], value(archive));
+            }
+        }
+    };
+    gauge("howdah_store_pending_files", "Complete segments that this store lacks", &|archive| {
+        view.segments_waiting_for(archive) as f64
+    });
+    gauge(
+        "howdah_store_backup_timestamp_seconds",
+        "End of the last backup to this store, in seconds since 1970; 0 if there is none",
+        &|archive| {
+            let last = backups
+                .results_in(&archive.destination, &BACKUP)
+                .find(|ended| ended.result.is_ok());
+            last.map_or(0.0, |ended| ended.at.0 as f64 / 1000.0)
+        },
+    );
 }

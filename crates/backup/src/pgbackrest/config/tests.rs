@@ -91,3 +91,51 @@ fn options_that_would_lose_backups_or_add_lines_are_refused() {
         assert!(refusal.contains("backup.options."), "{refusal}");
     }
 }
+
+#[test]
+fn the_second_store_inherits_the_key_and_the_calendar_but_no_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let lines = format!(
+        "{ROLE}, endpoint_url: 'https://s3.example.net', encryption: AES256, encryption_key_file: DIR/secret, \
+         options: {{ compress-level: 6, repo1-storage-port: 9 }}, second: {{ {ROLE}, retention_policy: 90d }}"
+    );
+    let first = local(dir.path(), &lines).unwrap();
+    let backup = *first.backup.second.clone().unwrap();
+    let mut settings = howdah_core::Settings::default();
+    settings.backup.0 = [("retention_policy", "1d"), ("drill", "0 5 * * *")]
+        .map(|(key, text)| (key.into(), text.into()))
+        .into();
+    let calendar = backup.calendar(&settings);
+    assert!(
+        calendar.drill.is_some()
+            && calendar.retention.as_secs() == 90 * 86_400
+            && backup.is_encrypted
+    );
+    let text = Local { key: backup.key.clone(), backup, ..first }.render("s").unwrap();
+    for line in [
+        "compress-level=6",
+        "cipher-pass=first-secret",
+        "lock-path=/d.backup/second",
+        "endpoint=s3.us-east-1",
+    ] {
+        assert!(text.contains(line), "{line}: {text}");
+    }
+    assert!(!text.contains("storage-port"));
+}
+
+#[test]
+fn two_stores_must_be_different_places_with_one_key() {
+    let dir = tempfile::tempdir().unwrap();
+    for (first, second, error) in [
+        ("destination_path: /a", "destination_path: /a/", "overlaps"),
+        ("destination_path: /a", "destination_path: /c/../a/b", "overlaps"),
+        (ROLE, &*format!("{ROLE}, region: eu-west-1"), "overlaps"),
+        ("host: n1", "destination_path: /a, host: n2", "only one of the two"),
+        ("encryption: AES256", "destination_path: /a, encryption_key_file: DIR/id", "another key"),
+        (ROLE, "destination_path: 's3://c/p'", "second.s3_credentials"),
+        (ROLE, "retention_policy: 1d", "is missing"),
+    ] {
+        let why = local(dir.path(), &format!("{first}, second: {{ {second} }}")).unwrap_err();
+        assert!(why.contains(error), "{second}: {why}");
+    }
+}

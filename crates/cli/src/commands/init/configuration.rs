@@ -112,6 +112,10 @@ fn from_backup(args: &InitArgs) -> Option<String> {
         .as_ref()
         .map(|name| format!("    archive: {}\n", yaml_text(name)))
         .unwrap_or_default();
+    let as_of = args
+        .store_as_of
+        .map(|at| format!("    store_as_of: {}\n", yaml_text(at.to_string())))
+        .unwrap_or_default();
     let credentials = if destination.starts_with("s3://") {
         "  s3_credentials: { inherit_from_iam_role: true }\n"
     } else {
@@ -119,7 +123,7 @@ fn from_backup(args: &InitArgs) -> Option<String> {
     };
     Some(format!(
         "# Add the endpoint, the credentials and the encryption key of the store: see docs/backups.md.\n\
-         backup:\n  destination_path: {}\n{credentials}  bootstrap:\n    time: {}\n{archive}",
+         backup:\n  destination_path: {}\n{credentials}  bootstrap:\n    time: {}\n{archive}{as_of}",
         yaml_text(destination),
         yaml_text(time)
     ))

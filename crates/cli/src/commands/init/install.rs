@@ -22,8 +22,8 @@ pub struct Installation {
     pub data_dir: Option<PathBuf>,
     /// `None` for a witness.
     pub postgres_port: Option<u16>,
-    /// `backup.destination_path`, which can be a directory.
-    pub backups: Option<String>,
+    /// The `destination_path` of each store, which can be a directory.
+    pub backups: Vec<String>,
 }
 
 /// The commands that give the files in `home` their owners and modes.
@@ -83,7 +83,7 @@ impl Installation {
             steps.push(format!("[ ! -f {main} ] || mv {main} {main}.unused"));
             steps.push(format!("[ ! -f {start} ] || echo disabled >{start}"));
         }
-        written.extend(self.backups.as_ref().map(PathBuf::from).filter(|it| it.is_absolute()));
+        written.extend(self.backups.iter().map(PathBuf::from).filter(|it| it.is_absolute()));
         let lines: Vec<String> = drop_in(&written).iter().map(|line| quoted(line)).collect();
         if !lines.is_empty() {
             steps.push(format!("mkdir -p {DROP_INS}"));
@@ -164,7 +164,7 @@ mod tests {
             raft_dir,
             data_dir,
             postgres_port: None,
-            backups: None,
+            backups: Vec::new(),
         }
         .command()
     }

@@ -174,7 +174,10 @@ fn installation(document: &Value, dir: &Path, member: &MemberArg) -> install::In
         raft_dir: text("raft", "data_dir").unwrap_or_default().into(),
         data_dir: text("postgresql", "data_dir").map(PathBuf::from),
         postgres_port: (!member.is_witness).then_some(port.unwrap_or(5432)),
-        backups: text("backup", "destination_path").map(str::to_owned),
+        backups: [&document["backup"], &document["backup"]["second"]]
+            .iter()
+            .filter_map(|store| Some(store["destination_path"].as_str()?.to_owned()))
+            .collect(),
     }
 }
 

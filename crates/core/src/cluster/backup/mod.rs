@@ -6,6 +6,7 @@
 pub mod catalog;
 pub mod progress;
 pub mod schedule;
+pub mod stores;
 pub mod wal;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -20,6 +21,12 @@ use crate::text::Diagnostic;
 #[serde(default)]
 pub struct Backups {
     pub archive: Option<Archive>,
+    /// The archive in a further store. Destinations identify the stores, so this need not be that of `backup.second`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub other_archive: Option<Archive>,
+    /// The highest timeline that a copy of this cluster is known to have written to an archive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_timeline: Option<Timeline>,
     /// Generated once, and never replaced.
     pub key: Option<Key>,
     pub key_exported: bool,
@@ -134,6 +141,9 @@ pub struct RestorePlan {
     pub timeline: Timeline,
     /// The recovery must at least get to the segment that begins here.
     pub must_reach: Lsn,
+    /// The restore fails if the other store has later WAL than its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_all_wal: bool,
 }
 
 levels!(struct RestorePlan { target });
@@ -150,6 +160,9 @@ pub struct Run {
     pub slot: Option<WallTime>,
     /// 0 if an operator has requested the task, which is then not repeated.
     pub attempt: u32,
+    /// See [`Backups::archive_in`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
 }
 
 levels!(struct Run { task });
@@ -217,12 +230,28 @@ pub enum BackupCommand {
         destination: String,
         segment_size: u64,
         from: Position,
+        /// The destination of the other store. Its archive stays, and the new one begins at the same position.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        beside: Option<String>,
         at: WallTime,
     },
     /// The same store has another address.
     Relocate {
         epoch: Epoch,
         destination: String,
+        /// See [`Backups::archive_in`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        store: Option<String>,
+    },
+    /// One of two stores is no longer configured.
+    Close {
+        epoch: Epoch,
+        destination: String,
+    },
+    /// An archive has this timeline, which a copy of the cluster has begun. Later timelines get higher numbers.
+    AvoidTimeline {
+        epoch: Epoch,
+        timeline: Timeline,
     },
     /// Moves `Archive::next` from `seen` to `next`.
     Archived {
@@ -230,6 +259,9 @@ pub enum BackupCommand {
         seen: Position,
         next: Position,
         how: Progress,
+        /// See [`Backups::archive_in`].
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        store: Option<String>,
         at: WallTime,
     },
     AskFlush,
@@ -269,6 +301,7 @@ levels!(enum BackupCommand {
         CancelRestore, DecideRestore, FinishRestore,
     ],
     V0_3_0: [Relocate],
+    V0_5_0: [Close, AvoidTimeline],
 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -308,6 +341,13 @@ pub enum BackupProblem {
         cause: Diagnostic,
     },
     StoreUnusable(Diagnostic),
+    /// One of two stores lacks WAL that the other one has. It got its last segment this many seconds ago.
+    StoreBehind {
+        waiting: u64,
+        seconds: u64,
+        cause: Diagnostic,
+    },
+    ForeignTimeline(Timeline),
     /// This member has no section `backup`, or another destination.
     OtherDestination(MemberName),
     Gap(Lsn),

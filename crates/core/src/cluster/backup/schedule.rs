@@ -1,6 +1,6 @@
 //! Which task is due, and which member runs it.
 
-use super::{BACKUP, Backups, Task};
+use super::{Archive, BACKUP, Backups, Task};
 use crate::ids::{MemberName, WallTime};
 
 /// A backup that fails is tried this often, by different members.
@@ -24,10 +24,25 @@ pub struct Due {
     pub attempt: u32,
 }
 
+/// The next task among these stores. Backups precede drills. Otherwise, the store that has waited longer comes first, so
+/// drills alternate.
+pub fn next<'a>(
+    backups: &Backups,
+    stores: impl Iterator<Item = (&'a Archive, Slots)>,
+    now: WallTime,
+) -> Option<(&'a Archive, Due)> {
+    let all =
+        stores.filter_map(|(archive, slots)| Some((archive, due(backups, archive, slots, now)?)));
+    all.filter(|_| backups.running.is_none()).min_by_key(|(archive, due)| {
+        let last = backups.results_in(&archive.destination, &due.task).next();
+        (due.task == Task::Drill, last.map(|ended| ended.run.id))
+    })
+}
+
 /// All times that were missed, for example while the cluster was stopped, cause one backup.
-pub fn due(backups: &Backups, slots: Slots, now: WallTime) -> Option<Due> {
-    let archive = backups.archive.as_ref().filter(|_| backups.running.is_none())?;
-    let last = backups.results_of(&BACKUP).next().filter(|it| it.result.is_err());
+fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Option<Due> {
+    let last =
+        backups.results_in(&archive.destination, &BACKUP).next().filter(|it| it.result.is_err());
     let is_open = |slot: Option<WallTime>| slot > Some(archive.backup_slot);
     if is_open(slots.full.max(slots.incremental)) {
         let lacks_full = last.is_some_and(|it| it.run.task == BACKUP && it.run.attempt > 0);

@@ -1,16 +1,16 @@
 //! The archive, and the tasks of backups (docs/protocol.md, "Backups").
 
 mod restore;
+mod stores;
 
 use super::{Apply, Rejection};
-use crate::cluster::activity::Activity;
 use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::backup::{
-    Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Progress, Run, Task,
+    Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Run, Task,
 };
 use crate::cluster::{ClusterState, EventDetail};
-use crate::ids::{MemberName, Position, WallTime};
+use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_2_0, Versioned};
 use crate::text::{Diagnostic, clip};
 
@@ -30,53 +30,42 @@ impl Apply for BackupCommand {
         match self {
             BackupCommand::SetKey(key) => _ = state.backups.key.get_or_insert(key),
             BackupCommand::KeyExported => state.backups.key_exported = state.backups.key.is_some(),
-            BackupCommand::Open { epoch, destination, segment_size, from, at } => {
+            BackupCommand::Open { epoch, destination, segment_size, from, beside, at } => {
                 held_record(state, epoch)?;
-                if state.backups.archive.as_ref().is_some_and(|it| it.destination == destination) {
-                    return Ok(());
-                }
-                if let Some(run) = &state.backups.running {
-                    return Err(Activity::Backup(run.clone()).rejection());
-                }
-                state.backups.results.clear();
-                state.backups.archive = Some(opened(destination, segment_size, from, at));
+                let new = stores::opened(destination, segment_size, from, at);
+                stores::open(&mut state.backups, new, beside.as_deref())?;
             }
-            BackupCommand::Relocate { epoch, destination } => {
+            BackupCommand::Relocate { epoch, destination, store } => {
                 held_record(state, epoch)?;
-                archive(state)?.destination = destination;
+                stores::relocate(state, store.as_deref(), &destination)?;
             }
-            BackupCommand::Archived { epoch, seen, next, how, at } => {
-                // After its release, the last leader completes the archive for a restore.
-                let is_current = epoch == state.epoch();
-                let archive = archive(state)?;
-                if !is_current || archive.next != seen {
-                    return Err(Rejection::Backup(BackupConflict::Outdated));
-                }
-                (archive.next, archive.leader_lacks_next) = (next, how == Progress::LeaderLacks);
-                if how == Progress::Skipped {
-                    (archive.gap, archive.needs_backup) = (Some(seen.lsn), true);
-                    entry.record(
-                        state,
-                        at,
-                        &MemberName::default(),
-                        EventDetail::ArchiveGap { from: seen.lsn, to: next.lsn },
-                    );
-                } else if next.lsn > seen.lsn {
-                    archive.archived_at = at;
+            BackupCommand::Close { epoch, destination } => {
+                held_record(state, epoch)?;
+                stores::close(&mut state.backups, &destination)?;
+            }
+            BackupCommand::AvoidTimeline { epoch, timeline } => {
+                held_record(state, epoch)?;
+                stores::avoid_timeline(state, timeline);
+            }
+            BackupCommand::Archived { epoch, seen, next, how, store, at } => {
+                if let Some(gap) =
+                    stores::advance(state, (epoch, store.as_deref()), seen..next, how, at)?
+                {
+                    entry.record(state, at, &MemberName::default(), gap);
                 }
             }
             BackupCommand::AskFlush => {
-                let archive = archive(state)?;
-                archive.flushes_asked = archive.flushes_asked.saturating_add(1);
+                let asked = archive(state, None)?.flushes_asked.saturating_add(1);
+                state.backups.archives_mut().for_each(|archive| archive.flushes_asked = asked);
             }
             BackupCommand::Flushed { asked } => {
-                let archive = archive(state)?;
-                archive.flushes_done = archive.flushes_done.max(asked);
+                let done = archive(state, None)?.flushes_done.max(asked);
+                state.backups.archives_mut().for_each(|archive| archive.flushes_done = done);
             }
             BackupCommand::Begin(run) => begin(state, entry, run)?,
             BackupCommand::End { id, result, recoverable_since, at } => {
-                running(state, id)?;
-                let archive = archive(state)?;
+                let store = running(state, id)?.store.clone();
+                let archive = archive(state, store.as_deref())?;
                 archive.recoverable_since = recoverable_since.or(archive.recoverable_since);
                 end(state, entry, result, at);
             }
@@ -103,27 +92,15 @@ impl Apply for BackupCommand {
     }
 }
 
-fn opened(destination: String, segment_size: u64, from: Position, at: WallTime) -> Archive {
-    Archive {
-        destination,
-        segment_size: segment_size.max(1),
-        opened_at: at,
-        first_timeline: from.timeline,
-        next: from,
-        archived_at: WallTime::default(),
-        leader_lacks_next: false,
-        gap: None,
-        needs_backup: true,
-        flushes_asked: 0,
-        flushes_done: 0,
-        recoverable_since: None,
-        backup_slot: at,
-        drill_slot: at,
-    }
-}
-
-fn archive(state: &mut ClusterState) -> Result<&mut Archive, Rejection> {
-    state.backups.archive.as_mut().ok_or(Rejection::Backup(BackupConflict::NoArchive))
+fn archive<'a>(
+    state: &'a mut ClusterState,
+    store: Option<&str>,
+) -> Result<&'a mut Archive, Rejection> {
+    let found = state
+        .backups
+        .archives_mut()
+        .find(|archive| store.is_none_or(|name| name == archive.destination));
+    found.ok_or(Rejection::Backup(BackupConflict::NoArchive))
 }
 
 fn running(state: &ClusterState, id: u64) -> Result<&Run, Rejection> {
@@ -133,7 +110,7 @@ fn running(state: &ClusterState, id: u64) -> Result<&Run, Rejection> {
 
 fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejection> {
     let is_restore = matches!(run.task, Task::Restore(_));
-    archive(state)?;
+    archive(state, run.store.as_deref())?;
     if Some(run.id) != state.backups.begun.checked_add(1) || run.epoch != state.epoch() {
         return Err(Rejection::Backup(BackupConflict::Outdated));
     }
@@ -145,10 +122,15 @@ fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejecti
         end(state, entry, Err(Diagnostic(ENDED_BY_RESTORE.to_owned())), run.at);
         restore::begin(state);
     }
-    let archive = archive(state)?;
-    let slot =
-        if run.task == Task::Drill { &mut archive.drill_slot } else { &mut archive.backup_slot };
-    *slot = run.slot.unwrap_or_default().max(*slot);
+    let slot = run.slot.unwrap_or_default();
+    for archive in state.backups.archives_mut() {
+        // A scheduled time causes one drill, also with two stores.
+        if run.task == Task::Drill {
+            archive.drill_slot = archive.drill_slot.max(slot);
+        } else if run.uses(&archive.destination) {
+            archive.backup_slot = archive.backup_slot.max(slot);
+        }
+    }
     entry.record(state, run.at, &run.runner, EventDetail::BackupTaskBegun(run.task.clone()));
     (state.backups.begun, state.backups.running) = (run.id, Some(run));
     Ok(())
@@ -168,10 +150,13 @@ pub(in crate::cluster) fn end(
     if let Some(restoring) = state.backups.restoring.take() {
         state.fenced = restoring.fenced_before;
     }
+    // With two stores, the position tells which one has got the gap.
+    let own_gap = state.backups.archive_in(run.store.as_deref()).and_then(|archive| archive.gap);
+    let is_own = |from| !state.backups.has_two_stores() || own_gap == Some(from);
     let gap_at = state
         .events
         .iter()
-        .rfind(|it| matches!(it.detail, EventDetail::ArchiveGap { .. }))
+        .rfind(|it| matches!(it.detail, EventDetail::ArchiveGap { from, .. } if is_own(from)))
         .map(|it| it.index);
     let begun_at = state
         .events
@@ -180,7 +165,7 @@ pub(in crate::cluster) fn end(
         .map(|it| it.index);
     // A gap that arose during the backup can be after its start.
     let repairs = run.task == BACKUP && result.is_ok() && (gap_at.is_none() || gap_at < begun_at);
-    if let Some(archive) = state.backups.archive.as_mut().filter(|_| repairs) {
+    if repairs && let Ok(archive) = archive(state, run.store.as_deref()) {
         (archive.needs_backup, archive.gap) = (false, None);
     }
     let event = EventDetail::BackupTaskEnded { task: run.task.clone(), result: result.clone() };
@@ -188,7 +173,9 @@ pub(in crate::cluster) fn end(
     let results = &mut state.backups.results;
     results.push_back(Ended { run, at, result });
     if results.len() > RESULTS_KEPT {
-        let kind = |it: &Ended| (std::mem::discriminant(&it.run.task), it.result.is_ok());
+        let kind = |it: &Ended| {
+            (std::mem::discriminant(&it.run.task), it.result.is_ok(), it.run.store.clone())
+        };
         let has_successor =
             |nth: &usize| results.iter().skip(nth + 1).any(|it| kind(it) == kind(&results[*nth]));
         let oldest = (0..results.len()).find(has_successor);

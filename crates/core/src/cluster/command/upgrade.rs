@@ -8,7 +8,7 @@ use super::Rejection;
 use super::dispatch::{Apply, ProposalKind};
 use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, change_of, grant, held_record};
-use crate::cluster::backup::{Archive, BackupConflict, Backups};
+use crate::cluster::backup::{BackupConflict, Backups};
 use crate::cluster::event::ChangeReason;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::sync::{ElectionQuorum, Standby};
@@ -208,6 +208,7 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
         timelines: state.timelines.clone(),
         archive_group: state.archive_group(),
         archive: state.backups.archive.clone(),
+        other_archive: state.backups.other_archive.clone(),
     };
     let UpgradePlan { from, to, .. } = attempt.plan;
     let reason = ChangeReason::Upgrade { from, to };
@@ -258,14 +259,17 @@ fn record_quorum(
 }
 
 /// Forgets what refers to positions in the WAL of the present system. Called after the grant.
-fn change_system(state: &mut ClusterState, system_identifier: u64, archive: Option<Archive>) {
+fn change_system(state: &mut ClusterState, system_identifier: u64, previous: Option<&Previous>) {
     state.upgrades.retired.extend(state.system_identifier());
     state.upgrades.retired.remove(&system_identifier);
     state.bootstrap = Bootstrap::Done { system_identifier };
     state.sync = SyncState::Async { since: state.epoch(), generation: state.sync.generation() + 1 };
     state.acknowledged = None;
     let Backups { key, key_exported, begun, .. } = std::mem::take(&mut state.backups);
-    state.backups = Backups { archive, key, key_exported, begun, ..Backups::default() };
+    let (archive, other_archive) =
+        previous.map(|it| (it.archive.clone(), it.other_archive.clone())).unwrap_or_default();
+    state.backups =
+        Backups { archive, other_archive, key, key_exported, begun, ..Backups::default() };
     state.end_recovery();
     if let Some(recovery) = &mut state.recovery {
         (recovery.archived, recovery.last_skipped) = (None, None);
@@ -317,7 +321,7 @@ fn complete_undo(
 
     state.timelines = last.previous.timelines.clone();
     grant(state, keeper.clone(), incarnation);
-    change_system(state, last.previous.system_identifier, last.previous.archive.clone());
+    change_system(state, last.previous.system_identifier, Some(&last.previous));
     if let Some(record) = state.leader.as_mut() {
         record.wal_lsn = end;
     }

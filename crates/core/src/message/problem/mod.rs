@@ -3,6 +3,7 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::list;
+use crate::cluster::backup::stores::StoreName;
 use crate::cluster::journal::Severity;
 use crate::member::view::WaitingCommits;
 use crate::status::Problem;
@@ -45,7 +46,11 @@ macro_rules! problems {
                     what: std::fmt::format(format_args!($what)),
                     remedy: std::fmt::format(format_args!($remedy)),
                 }
-            })*)*}
+            })*)*
+                Problem::InStore { name, destination, problem, is_covered } => {
+                    describe(&Problem::Backup(problem.clone()), $member).in_store(*name, destination, *is_covered)
+                }
+            }
         }
     };
 }
@@ -72,6 +77,21 @@ pub(crate) struct Description {
     pub severity: SeverityRule,
     pub what: String,
     pub remedy: String,
+}
+
+impl Description {
+    /// Names one of two stores in the message, and in the commands of the remedy.
+    fn in_store(mut self, name: StoreName, destination: &str, is_covered: bool) -> Self {
+        let name = name.as_str();
+        self.what = format!("{name} store ({destination}): {}", self.what);
+        for command in ["backup run", "backup verify", "backup drill"] {
+            self.remedy = self.remedy.replace(command, &format!("{command} --store {name}"));
+        }
+        if is_covered {
+            self.severity = SeverityRule::Warning;
+        }
+        self
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

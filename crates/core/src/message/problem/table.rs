@@ -679,6 +679,20 @@ problems! {
             "check that the store is reachable, accepts this member's credentials and has free space; until then, WAL \
              accumulates in pg_wal on all members"
         }
+        /// One of [two stores](second-store.md) fails or is slow. The other one has the WAL, so `pg_wal` does not grow.
+        StoreBehind = "store_behind", Warning, Problem::Backup(Backup::StoreBehind { waiting: count, seconds, cause }) => {
+            let time = time(*seconds);
+            "it lacks {count} segments, and received its last one {time} ago ({cause})",
+            "check that this store is reachable, accepts the members' credentials and has free space; it then catches up \
+             from the other store, which has the only copy of this WAL"
+        }
+        /// `howdah recover` was run on a member that was only cut off, for example as a test. The cluster's own restores ignore
+        /// that timeline. A single server begins a new timeline after `howdah fence` and `howdah unfence`.
+        ForeignTimelineArchived = "foreign_timeline_archived", Error, Problem::Backup(Backup::ForeignTimeline(timeline)) => {
+            "a copy of this cluster has written timeline {timeline} to the archive, so `howdah init --from-backup` would \
+             restore the data of that copy",
+            "stop the copy, and then run `howdah switchover`, which begins a higher timeline"
+        }
         StoreUnusable = "store_unusable", ErrorOnLeader, Problem::Backup(Backup::StoreUnusable(cause)) => {
             "this member cannot read the backups, and could not archive WAL as the leader ({cause})",
             "check its credentials for the store, or its mount; a directory must be shared by all members, unless \

@@ -165,7 +165,7 @@ impl ClusterView<'_> {
                 Ok(_) => (format!("passed {}", ago(ended.at)), Level::Ok),
             },
         };
-        if let Some(archive) = &backups.archive {
+        if let Some(archive) = backups.foremost() {
             let (backup, drill) = (last(&BACKUP), last(&Task::Drill));
             facts.push(fact("Last backup", backup.0, backup.1));
             facts.extend(backups.running.as_ref().map(|run| {

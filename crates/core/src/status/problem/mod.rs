@@ -12,6 +12,7 @@ pub use details::{
 
 use super::Blocker;
 use crate::cluster::backup::BackupProblem;
+use crate::cluster::backup::stores::StoreName;
 use crate::cluster::job::Job;
 use crate::cluster::journal::WriteRefusal;
 use crate::ids::MemberName;
@@ -54,6 +55,13 @@ pub enum Problem {
     ReplicationLoop(Vec<MemberName>),
     NoRestoreCommand,
     Backup(BackupProblem),
+    /// A problem of one of two stores. It is only a warning if the other store makes up for it.
+    InStore {
+        name: StoreName,
+        destination: String,
+        problem: BackupProblem,
+        is_covered: bool,
+    },
     ArchiveNotReplayed(Diagnostic),
     ReplayPaused,
     /// The session that holds back the replay.
@@ -455,6 +463,10 @@ pub enum Detector {
     /// Howdah's archiver.
     NotArchiving,
     BackupStore,
+    StoreLag,
+    ForeignTimeline,
+    /// The same detector, for the store of `backup.second`.
+    SecondStore(Box<Detector>),
     BackupDestination,
     Backup,
     Recoverability,

@@ -65,10 +65,17 @@ pub(super) fn finish(
         return Err(Rejection::History(HistoryConflict::Rootless(timeline)));
     }
     let position = Position { timeline, lsn: parent.end };
-    let archive = archive(state)?;
-    archive.next =
-        Position { timeline, lsn: Lsn(parent.end.0 - parent.end.0 % archive.segment_size) };
-    (archive.leader_lacks_next, archive.gap, archive.needs_backup) = (false, None, true);
+    let store = running(state, id)?.store.clone();
+    let source = archive(state, store.as_deref())?.destination.clone();
+    let foremost = state.backups.foremost().map(|archive| archive.next);
+    for archive in state.backups.archives_mut() {
+        // Another store that is behind may still lack WAL from before the fork point.
+        if archive.destination == source || Some(archive.next) == foremost {
+            archive.next =
+                Position { timeline, lsn: Lsn(parent.end.0 - parent.end.0 % archive.segment_size) };
+        }
+        (archive.leader_lacks_next, archive.gap, archive.needs_backup) = (false, None, true);
+    }
 
     let mut change =
         change_of(state, ChangeKind::Restore, &runner, at, ChangeReason::Restore { position });

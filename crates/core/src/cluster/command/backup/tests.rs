@@ -1,4 +1,4 @@
-use crate::cluster::backup::schedule::{Slots, Standby, due, runner};
+use crate::cluster::backup::schedule::{self, Due, Slots, Standby, runner};
 use crate::cluster::backup::{
     BACKUP, BackupCommand, BackupConflict, Done, Progress, RestorePlan, Run, Target, Task,
 };
@@ -22,7 +22,14 @@ fn cluster() -> ClusterState {
     assert_eq!(
         apply(
             &mut state,
-            BackupCommand::Open { epoch, destination, segment_size: 100, from: START, at }
+            BackupCommand::Open {
+                epoch,
+                destination,
+                segment_size: 100,
+                from: START,
+                beside: None,
+                at
+            }
         ),
         None
     );
@@ -38,7 +45,16 @@ fn apply(state: &mut ClusterState, command: BackupCommand) -> Option<Rejection> 
 
 fn run(state: &ClusterState, task: Task) -> Run {
     let (id, epoch) = (state.backups.begun + 1, state.epoch());
-    Run { id, task, runner: "n2".into(), epoch, at: WallTime(0), slot: None, attempt: 0 }
+    Run {
+        id,
+        task,
+        runner: "n2".into(),
+        epoch,
+        at: WallTime(0),
+        slot: None,
+        attempt: 0,
+        store: None,
+    }
 }
 
 fn end(state: &mut ClusterState, is_ok: bool, at: u64) {
@@ -48,6 +64,11 @@ fn end(state: &mut ClusterState, is_ok: bool, at: u64) {
         apply(state, BackupCommand::End { id, result, recoverable_since: None, at: WallTime(at) }),
         None
     );
+}
+
+fn due(backups: &crate::cluster::backup::Backups, slots: Slots, now: WallTime) -> Option<Due> {
+    schedule::next(backups, backups.archives().map(|archive| (archive, slots)), now)
+        .map(|(_, due)| due)
 }
 
 /// Runs what is due at `now`, and returns the task and its attempt.
@@ -112,6 +133,7 @@ fn the_last_attempt_is_that_of_the_leader() {
 fn only_the_current_epoch_advances_the_archive_and_a_gap_requires_a_new_backup() {
     let mut state = cluster();
     let archived = |epoch, how| BackupCommand::Archived {
+        store: None,
         epoch: Epoch(epoch),
         seen: START,
         next: Position { lsn: Lsn(300), ..START },
@@ -148,6 +170,7 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
     let mut state = cluster();
     state.fenced.insert("n3".into());
     let plan = RestorePlan {
+        needs_all_wal: false,
         target: Target::Latest,
         backup: "a".into(),
         timeline: Timeline(1),
@@ -198,4 +221,59 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
     assert_eq!(state.followable().map(|it| (it.holder.as_str(), it.epoch)), Some(("n2", Epoch(2))));
     assert!(state.timelines.diverges_at(Position { lsn: Lsn(900), ..START }, &[]).is_some());
     assert_eq!((state.fenced.len(), state.timelines.next_free()), (1, Timeline(4)));
+}
+
+#[test]
+fn each_store_gets_its_backups_and_drills_alternate() {
+    let mut state = cluster();
+    let (destination, beside, at) = ("/c".to_owned(), Some("/b".to_owned()), WallTime(0));
+    let open = BackupCommand::Open {
+        epoch: Epoch(1),
+        destination,
+        segment_size: 100,
+        from: START,
+        beside,
+        at,
+    };
+    assert_eq!(apply(&mut state, open), None);
+    let mut begun = Vec::new();
+    for now in [10, 10, 10, 10, 20, 20, 30].map(WallTime) {
+        let slots = Slots { drill: Some(now), ..Slots::default() };
+        let stores = state.backups.archives().map(|archive| (archive, slots));
+        let Some((archive, due)) = schedule::next(&state.backups, stores, now) else { continue };
+        begun.push(format!("{} {}", due.task, archive.destination));
+        let run = Run {
+            store: Some(archive.destination.clone()),
+            slot: due.slot,
+            ..run(&state, due.task)
+        };
+        assert_eq!(apply(&mut state, BackupCommand::Begin(run)), None);
+        end(&mut state, true, now.0);
+    }
+    assert_eq!(
+        begun,
+        [
+            "full backup /b",
+            "full backup /c",
+            "restore drill /b",
+            "restore drill /c",
+            "restore drill /b"
+        ]
+    );
+}
+
+#[test]
+fn the_cluster_never_uses_the_number_of_a_foreign_timeline() {
+    let mut state = cluster();
+    for timeline in [18, 18, u32::MAX].map(Timeline) {
+        assert_eq!(
+            apply(&mut state, BackupCommand::AvoidTimeline { epoch: Epoch(1), timeline }),
+            None
+        );
+        assert_eq!(state.timelines.next_free(), Timeline(35));
+    }
+    assert_eq!(
+        [1, 2, 18, 35].map(|number| state.is_foreign_in_archive(Timeline(number))),
+        [false, true, true, false]
+    );
 }

@@ -1,0 +1,146 @@
+//! Opens, advances, moves and closes the archives.
+
+use std::ops::Range;
+
+use super::archive;
+use crate::cluster::activity::Activity;
+use crate::cluster::backup::{Archive, BackupConflict, Backups, Progress, Run};
+use crate::cluster::recovery::TIMELINES_SKIPPED;
+use crate::cluster::{ClusterState, EventDetail, Rejection};
+use crate::ids::{Epoch, Position, Timeline, WallTime};
+
+const OUTDATED: Rejection = Rejection::Backup(BackupConflict::Outdated);
+/// Each skipped number needs a history file, so a stray file with an absurd number must not be followed.
+const MAX_TIMELINES_AVOIDED: u32 = 1000;
+
+pub(super) fn opened(
+    destination: String,
+    segment_size: u64,
+    from: Position,
+    at: WallTime,
+) -> Archive {
+    Archive {
+        destination,
+        segment_size: segment_size.max(1),
+        opened_at: at,
+        first_timeline: from.timeline,
+        next: from,
+        archived_at: WallTime::default(),
+        leader_lacks_next: false,
+        gap: None,
+        needs_backup: true,
+        flushes_asked: 0,
+        flushes_done: 0,
+        recoverable_since: None,
+        backup_slot: at,
+        drill_slot: at,
+    }
+}
+
+/// The new archive replaces all others, except the one in the store `beside`.
+pub(super) fn open(
+    backups: &mut Backups,
+    new: Archive,
+    beside: Option<&str>,
+) -> Result<(), Rejection> {
+    if backups.archive_in(Some(&new.destination)).is_some() {
+        return Ok(());
+    }
+    let kept = beside.and_then(|name| backups.archive_in(Some(name))).cloned();
+    keep_only(backups, kept)?;
+    match &backups.archive {
+        // A later position would release WAL that neither store has.
+        Some(Archive { next, flushes_asked, flushes_done, .. }) => {
+            backups.other_archive = Some(Archive {
+                next: *next,
+                first_timeline: next.timeline.min(new.first_timeline),
+                flushes_asked: *flushes_asked,
+                flushes_done: *flushes_done,
+                ..new
+            });
+        }
+        None => backups.archive = Some(new),
+    }
+    Ok(())
+}
+
+pub(super) fn close(backups: &mut Backups, destination: &str) -> Result<(), Rejection> {
+    backups.archive_in(Some(destination)).ok_or(OUTDATED)?;
+    let kept = backups.archives().find(|archive| archive.destination != destination).cloned();
+    keep_only(backups, Some(kept.ok_or(OUTDATED)?))
+}
+
+/// Forgets all other archives, and the results of their tasks.
+fn keep_only(backups: &mut Backups, kept: Option<Archive>) -> Result<(), Rejection> {
+    let store = kept.as_ref().map(|archive| archive.destination.clone());
+    let stays = |run: &Run| store.as_ref().is_some_and(|store| run.uses(store));
+    if let Some(run) = backups.running.as_ref().filter(|run| !stays(run)) {
+        return Err(Activity::Backup(run.clone()).rejection());
+    }
+    backups.results.retain(|ended| stays(&ended.run));
+    // Tasks from before feature level 5 name no store.
+    runs(backups).for_each(|run| run.store.clone_from(&store));
+    (backups.archive, backups.other_archive) = (kept, None);
+    Ok(())
+}
+
+fn runs(backups: &mut Backups) -> impl Iterator<Item = &mut Run> {
+    backups.results.iter_mut().map(|ended| &mut ended.run).chain(&mut backups.running)
+}
+
+pub(super) fn relocate(
+    state: &mut ClusterState,
+    store: Option<&str>,
+    destination: &str,
+) -> Result<(), Rejection> {
+    if store.is_some() && state.backups.archive_in(Some(destination)).is_some() {
+        return Err(OUTDATED);
+    }
+    let old = std::mem::replace(&mut archive(state, store)?.destination, destination.to_owned());
+    for run in runs(&mut state.backups).filter(|run| run.store.as_ref() == Some(&old)) {
+        run.store = Some(destination.to_owned());
+    }
+    Ok(())
+}
+
+/// Returns the event for a gap.
+pub(super) fn advance(
+    state: &mut ClusterState,
+    (epoch, store): (Epoch, Option<&str>),
+    Range { start: seen, end: next }: Range<Position>,
+    how: Progress,
+    at: WallTime,
+) -> Result<Option<EventDetail>, Rejection> {
+    // After its release, the last leader completes the archive for a restore.
+    let is_current = epoch == state.epoch();
+    let ahead =
+        state.archived_anywhere().filter(|ahead| *ahead > seen && state.backups.has_two_stores());
+    let archive = archive(state, store)?;
+    if !is_current || archive.next != seen {
+        return Err(OUTDATED);
+    }
+    (archive.next, archive.leader_lacks_next) = (next, how == Progress::LeaderLacks);
+    if how == Progress::Skipped {
+        // A gap that passed the other store would release segments which that store may still get from a standby.
+        archive.next = ahead.map_or(next, |ahead| ahead.min(next));
+        (archive.gap, archive.needs_backup) = (Some(seen.lsn), true);
+        return Ok(Some(EventDetail::ArchiveGap { from: seen.lsn, to: archive.next.lsn }));
+    }
+    if next.lsn > seen.lsn {
+        archive.archived_at = at;
+    }
+    Ok(None)
+}
+
+/// The copy may still run and fail over, so the numbers after its timeline are skipped, too.
+pub(super) fn avoid_timeline(state: &mut ClusterState, timeline: Timeline) {
+    let (last, free) =
+        (timeline.0.saturating_add(TIMELINES_SKIPPED), state.timelines.next_free().0);
+    if last.saturating_sub(free) > MAX_TIMELINES_AVOIDED {
+        return;
+    }
+    state.backups.foreign_timeline = state.backups.foreign_timeline.max(Some(timeline));
+    if last >= free {
+        state.timelines.reserved.insert(Timeline(last), state.epoch());
+    }
+}
