@@ -119,6 +119,10 @@ async fn watch(node: &Arc<NodeHandle>, agent_ends: &Notify) {
         }
         if let Some(callback) = callback {
             begin(node, callback, reported.role(), running).await;
+            // In Patroni, a standby leader always gets its role after its start, and scripts rely on this callback.
+            if callback == Callback::Start && reported.role() == "standby_leader" {
+                begin(node, Callback::RoleChange, reported.role(), running).await;
+            }
         }
     }
     if let Some(task) = of_state {

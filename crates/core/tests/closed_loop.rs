@@ -386,6 +386,13 @@ fn three_sites_and_a_careless_operator() {
 }
 
 #[test]
+fn each_layout_keeps_both_promises_and_runs_everyday_commands() {
+    let totals = run_seeds(Sim::with_drawn_layout);
+    check_exceptions(&totals, 10);
+    check_commits(&totals);
+}
+
+#[test]
 fn a_standby_cluster_follows_its_source_and_is_promoted() {
     let Totals { situations, .. } = run_seeds(|seed| {
         Sim::with(

@@ -51,8 +51,11 @@ pub fn has_ident_view(major: u32) -> bool {
 
 /// Whether a standby can synchronize the logical slots of its primary.
 pub fn has_slot_sync(major: u32) -> bool {
-    major >= 17
+    major >= howdah_core::member::cascade::SYNC_SLOTS_SINCE
 }
+
+/// A logical slot can be created and used on a standby.
+pub fn decodes_on_standby(major: u32) -> bool { major >= 16 }
 
 /// Whether `transaction_timeout` and `event_triggers` exist.
 pub fn has_login_triggers(major: u32) -> bool {

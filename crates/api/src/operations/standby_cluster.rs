@@ -25,7 +25,12 @@ pub(crate) struct Promote {
 
 impl From<PromoteRequest> for Promote {
     fn from(request: PromoteRequest) -> Self {
-        let accepts = if request.allow_data_loss { Risk::Anything } else { Risk::Nothing };
+        let accepts = match (request.allow_data_loss, request.wait) {
+            (false, _) => Risk::Nothing,
+            // The operator wants to wait until the source has stopped.
+            (true, true) => Risk::LostCommits,
+            (true, false) => Risk::Anything,
+        };
         Self { accepts, waits: request.wait }
     }
 }
@@ -77,9 +82,9 @@ impl Promote {
         run: &Run,
         report: &mut impl FnMut(StandbyRefusal),
     ) -> Result<(), OperationError> {
-        let mut look = |view: &ClusterView<'_>| match obstacle(view)
-            .filter(|_| self.accepts == Risk::Nothing)
-        {
+        let mut look = |view: &ClusterView<'_>| match obstacle(view).filter(|why| {
+            self.accepts == Risk::Nothing || matches!(why, Some(StandbyRefusal::SourceRuns(_)))
+        }) {
             _ if run.client_is_gone() => Some(Err(OperationError::ClientDisconnected)),
             Some(why) => {
                 why.into_iter().for_each(&mut *report);

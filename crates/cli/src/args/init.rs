@@ -55,6 +55,9 @@ pub struct InitArgs {
     /// With --standby-of: a role that may replicate from there; its password is read from the variable PGPASSWORD
     #[arg(long, value_name = "ROLE", requires = "standby_of")]
     pub standby_user: Option<String>,
+    /// With --standby-of: a replication slot that Howdah creates there, so that the source keeps its WAL until it has arrived
+    #[arg(long, value_name = "NAME", requires = "standby_of")]
+    pub standby_slot: Option<String>,
     /// Do not copy the CA's key to the members; you must then renew their certificates by hand
     #[arg(long)]
     pub without_ca_key: bool,

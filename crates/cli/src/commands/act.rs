@@ -86,6 +86,10 @@ pub(super) fn say(format: Format, line: &str) -> Result<(), Failure> {
     if format == Format::Table { output::print(&format!("{}\n", plain(line))) } else { Ok(()) }
 }
 
+pub(super) fn say_lines(format: Format, text: &str) -> Result<(), Failure> {
+    text.lines().try_for_each(|line| say(format, line))
+}
+
 /// Returns the last step, and prints none.
 pub(crate) async fn result(mut stream: Streaming<Progress>) -> Result<Progress, Failure> {
     while let Some(step) = stream.message().await? {

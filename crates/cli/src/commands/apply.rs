@@ -23,7 +23,7 @@ use howdah_rpc::control::{
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::act::{Confirm, LOST_CONNECTION, confirm, result, say};
+use super::act::{Confirm, LOST_CONNECTION, confirm, result, say, say_lines};
 use super::config::{overridden, overrides};
 use super::edit_config;
 use crate::args::{Format, Global, seconds};
@@ -133,7 +133,7 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
             global.output,
             &format!("The cluster is now as the file describes it{}.", exceptions(&view)),
         )?;
-        say(global.output, &status.prospect(None, &view.removed_members).to_string())?;
+        say_lines(global.output, &status.prospect(None, &view.removed_members).to_string())?;
     }
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
     let with_own_hba = view.overridden.iter().filter(|(key, _)| key == "postgresql.pg_hba").count();

@@ -39,6 +39,7 @@ pub(super) async fn run(global: &Global, args: &FailoverArgs) -> Result<u8, Fail
     let mut reached = client::reach(&endpoints).await?;
     super::switchover::require_sites(&reached.status, &args.site)?;
     show_cluster(global.output, &reached)?;
+    super::switchover::show_voters_at(global.output, &reached.status, &args.site)?;
     let request = FailoverRequest {
         candidate: args.candidate.clone(),
         dry_run: args.dry_run,

@@ -152,6 +152,7 @@ pub(super) async fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure>
     let password = format!("{:032x}", rand::random::<u128>());
     let files = configurations(args, &members, source::of(args)?, &password);
     let mut warnings = check_files(&members, &files)?;
+    warnings.extend(source::without_slot(args));
     let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(&args.scope));
     let witnesses = members.iter().filter(|it| it.is_witness && !args.without_ca_key);
     warnings.extend(witnesses.map(|witness| renewal_by_hand(&dir, &witness.name)));

@@ -12,7 +12,7 @@ use howdah_rpc::control::{BackupSectionRequest, BackupsRequest, MemberRequest, P
 use serde::Serialize;
 use tonic::Streaming;
 
-use super::act::{Confirm, confirm, follow, say, show_cluster, unknown_member};
+use super::act::{Confirm, confirm, follow, say, say_lines, show_cluster, unknown_member};
 use super::init::MemberArg;
 use super::init::remote::{self, Purpose};
 use crate::args::Global;
@@ -76,7 +76,7 @@ pub struct FileArgs {
     /// Value of the tag `zone`
     #[arg(long)]
     pub zone: Option<String>,
-    /// Value of the tag `site` (default: that of the old machine, the cluster's only site, or main)
+    /// Value of the tag `site` (default: that of the old machine, or main; the leader's site if main has no server)
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub site: Option<String>,
     /// Install and start the member through ssh, and wait until it is ready, instead of printing the command
@@ -114,7 +114,7 @@ pub struct FilesView {
     /// The member was installed with `--install`, and is ready.
     pub installed: bool,
     pub warnings: Vec<String>,
-    /// What the failure of the leader will mean when the member has joined.
+    /// The voters, and what failures will mean when the member has joined.
     pub outlook: Option<String>,
 }
 
@@ -143,10 +143,7 @@ fn require_majority(status: &ClusterReport) -> Result<(), Failure> {
 async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<FilesView, Failure> {
     let (status, dry_run) = (&reached.status.clone(), args.files.dry_run);
     require_majority(status)?;
-    let prospect = |name: &str, is_witness| {
-        let site = site::tag(status, name, args.files.site.as_deref());
-        status.prospect(Some((name, is_witness, site)), &[]).to_string()
-    };
+    let prospect = |name: &str, is_witness| site::outlook(status, (name, is_witness), &args.files);
     if !args.member.contains('=') {
         if args.files.install {
             return Err(Failure::Usage(format!(
@@ -308,7 +305,9 @@ async fn replace(
              `howdah member remove {name}`"
         )));
     }
-    let new = plan(global, &args.files, reached, member).await?;
+    let outlook = site::outlook(status, (&member.name, member.is_witness), &args.files);
+    let mut new = plan(global, &args.files, reached, member).await?;
+    new.view.outlook = Some(outlook);
     carry_out(global, &args.files, new).await
 }
 
@@ -344,7 +343,7 @@ async fn remove(
         return Err(unknown_member(name));
     }
     show_cluster(global.output, reached)?;
-    say(
+    say_lines(
         global.output,
         &format!("Without {}: {}", args.members.join(", "), status.prospect(None, &args.members)),
     )?;

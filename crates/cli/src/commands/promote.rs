@@ -12,7 +12,7 @@ pub struct PromoteArgs {
     /// Wait until the source has stopped, instead of refusing; a mere restart of the source then promotes, too
     #[arg(long)]
     pub wait: bool,
-    /// Promote even if the source may be running, or has commits that have not arrived
+    /// Promote even if the source has commits that have not arrived; without --wait, even if it is running
     #[arg(long)]
     pub allow_data_loss: bool,
     /// With --allow-data-loss: do not ask for confirmation

@@ -10,7 +10,7 @@ use howdah_rpc::control::{RecoverRequest, RecoverResponse, Survivor};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::act::{Confirm, confirm, say, show_cluster};
+use super::act::{Confirm, confirm, say, say_lines, show_cluster};
 use crate::args::{Format, Global};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
@@ -19,6 +19,8 @@ use crate::output;
 /// Time limit for the first writes, in addition to the lease. PostgreSQL may have much WAL to replay.
 const LIMIT: Duration = Duration::from_secs(300);
 const PAUSE: Duration = Duration::from_millis(250);
+/// An obstacle is shown when it has lasted this long. While the survivors restart, its hint would be bad advice.
+const LASTING: Duration = Duration::from_secs(8);
 const AFTER_RECOVERY: &str = "A lost member rejoins automatically when it starts. If it will not return, run `howdah member \
                               replace` or `howdah member remove`.";
 const AFTER_CHOICE: &str = "The members of the other side rejoin automatically. `howdah history --lost` then lists the \
@@ -99,6 +101,7 @@ pub(super) async fn run(global: &Global, args: &RecoverArgs) -> Result<u8, Failu
             false => wait_for_leader(format, &endpoints, &plan, status.ttl_ms).await?,
         };
         show_cluster(format, &reached)?;
+        say_lines(format, &reached.status.prospect(None, &plan.lost).of_voters())?;
         say(format, if args.keep.is_some() { AFTER_CHOICE } else { AFTER_RECOVERY })?;
         leader = reached.status.leader.map(|name| name.0);
     }
@@ -205,6 +208,7 @@ async fn wait_for_leader(
 ) -> Result<Reached, Failure> {
     let (mut deadline, mut last) =
         (Instant::now() + LIMIT + Duration::from_millis(ttl_ms), String::new());
+    let mut seen = (None, Instant::now());
     while Instant::now() < deadline {
         sleep(PAUSE).await;
         let Ok(reached) = client::reach(endpoints).await else { continue };
@@ -217,7 +221,10 @@ async fn wait_for_leader(
         }
         let is_new_group = status.epoch.0 > plan.epoch && status.voters.has_quorum;
         let why = status.not_writable.as_ref().filter(|_| is_new_group).map(ToString::to_string);
-        if let Some(why) = why.filter(|why| *why != last) {
+        if why != seen.0 {
+            seen = (why.clone(), Instant::now());
+        }
+        if let Some(why) = why.filter(|why| *why != last && seen.1.elapsed() >= LASTING) {
             say(format, &why)?;
             last = why;
         }

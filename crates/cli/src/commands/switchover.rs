@@ -7,7 +7,7 @@ use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{Progress, SwitchoverRequest};
 use howdah_rpc::convert::named;
 
-use super::act::{Confirm, confirm, follow, result, show_cluster};
+use super::act::{Confirm, confirm, follow, result, say_lines, show_cluster};
 use super::schedule;
 use crate::args::{Format, Global, When};
 use crate::client::{self, Endpoints, Reached};
@@ -50,6 +50,7 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
     let mut reached = client::reach(&endpoints).await?;
     require_sites(&reached.status, &args.site)?;
     show_cluster(global.output, &reached)?;
+    show_voters_at(global.output, &reached.status, &args.site)?;
     if !args.dry_run {
         show_losses(global.output, &mut reached, &args.candidate, &args.site).await?;
         let standby_leader = reached.status.standby_leader().map(|member| member.name.clone());
@@ -90,6 +91,17 @@ pub(super) fn require_sites(status: &ClusterReport, site: &str) -> Result<(), Fa
         "--site needs version 0.4.0 on all members; `howdah member list` shows the versions"
             .to_owned(),
     ))
+}
+
+/// Before a move to another site, says which failures the cluster will survive there.
+pub(super) fn show_voters_at(
+    format: Format,
+    status: &ClusterReport,
+    site: &str,
+) -> Result<(), Failure> {
+    status
+        .prospect_at(site)
+        .map_or(Ok(()), |prospect| say_lines(format, &format!("At site {site}: {prospect}")))
 }
 
 /// What a change of leader costs according to this dry run, such as slots and tables that are lost.

@@ -43,7 +43,7 @@ pub enum OpenError {
     Locked { dir: PathBuf },
     #[error(
         "{} belongs to cluster `{found}`, but the configuration names cluster `{wanted}`; correct \
-         `scope`, or choose another directory",
+         `scope`, or choose another directory as raft.data_dir",
         dir.display()
     )]
     ForeignScope { dir: PathBuf, found: String, wanted: String },

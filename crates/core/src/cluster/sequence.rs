@@ -97,6 +97,13 @@ impl ClusterState {
     pub fn running_sequence(&self) -> Option<&Sequence> {
         self.sequence.as_ref().filter(|sequence| sequence.position().is_some())
     }
+
+    /// The member that the present step is to make the leader.
+    pub fn awaited_leader(&self) -> Option<&MemberName> {
+        let sequence = self.running_sequence()?;
+        let step = sequence.steps.get(sequence.position()?)?;
+        (step.task == Task::TakeOver).then_some(&step.member)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -83,10 +83,29 @@ impl ClusterState {
             || !safety_rules().active_site_leads
     }
 
-    /// The only site whose members vote; `None` unless there are exactly two (rule T1).
+    /// The only site whose members vote; `None` unless there are exactly two (rule T1). Two servers that are alone at their site
+    /// need the vote of a witness, so it is also `None` if the other site has only witnesses.
     pub fn voting_site(&self) -> Option<&str> {
-        self.active_site()
-            .filter(|_| self.members_by_site().len() == 2 && safety_rules().active_site_votes)
+        let (active, sites) = (self.active_site()?, self.members_by_site());
+        let needs_witness = self.feature_level >= V0_5_0
+            && self.members.len() == 2
+            && sites.get(active).is_some_and(|there| there.iter().copied().eq(self.members.keys()));
+        (sites.len() == 2 && !needs_witness && safety_rules().active_site_votes).then_some(active)
+    }
+
+    /// Whether its site lets the member become the standby leader without an operator. The first one is at the largest site.
+    pub fn site_may_follow_source(&self, member: &MemberName) -> bool {
+        let staying =
+            |site: &str| self.servers_at(site).filter(|name| !self.is_leaving(name)).count();
+        let site = match self.active_site() {
+            Some(active) => Some(active).filter(|site| staying(site) > 0),
+            None if self.standby_leader().is_some() => None,
+            None => self
+                .members_by_site()
+                .into_keys()
+                .max_by_key(|site| (staying(site), *site == DEFAULT_SITE)),
+        };
+        site.is_none() || site == self.site_of(member)
     }
 
     /// Whether the voters have not followed the last change of the active site yet.
@@ -103,7 +122,8 @@ impl ClusterState {
         let Some(site) = known.map(|it| it.tags.site()).filter(|site| *site != tags.site()) else {
             return false;
         };
-        let leads = self.leader.as_ref().is_some_and(|record| record.holder == *member);
+        let leads = self.leader.as_ref().is_some_and(|record| record.holder == *member)
+            || self.feature_level >= V0_5_0 && self.standby_leader() == Some(member);
         let is_last = self.active_site() == Some(site) && self.servers_at(site).eq([member]);
         let mut others = self.all_members().filter(|(name, _)| *name != member);
         (leads || is_last) && others.any(|(_, other)| other.tags.site() != tags.site())
@@ -163,6 +183,10 @@ impl ClusterState {
         if self.members_by_site().len() < 2 {
             self.sites = None;
             return;
+        }
+        if let Some(leader) = self.standby_leader().filter(|_| self.feature_level >= V0_5_0) {
+            let active = self.site_of(leader).or(self.active_site()).map(str::to_owned);
+            self.sites = Some(Sites { active, next: None });
         }
         let Some(record) = self.held().filter(|record| !record.evicted) else { return };
         let (holder, site) =

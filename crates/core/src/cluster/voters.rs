@@ -169,8 +169,14 @@ impl<'a> Group<'a> {
             return candidates;
         }
         let (size, mut chosen) = (self.size(&candidates), Vec::new());
+        let per_site = if self.can_spread(&candidates, size) { size / 2 } else { size };
         while chosen.len() < size {
-            let ranked = candidates.iter().enumerate().rev();
+            // Even the silence of a whole site gives no other site a majority (rule T1).
+            let ranked = candidates
+                .iter()
+                .enumerate()
+                .rev()
+                .filter(|(_, node)| self.at_site_of(node, &chosen) < per_site);
             let Some((best, _)) = ranked.max_by_key(|(_, node)| self.rank(node, &chosen, size))
             else {
                 break;
@@ -188,14 +194,31 @@ impl<'a> Group<'a> {
         let remaining = candidates.iter().filter(has_voted).count();
         let size = voters_for(candidates.len()).max(remaining.min(voters_for(staying)));
         // With three sites, fewer voters are better than a majority at one of them.
+        (3..=size)
+            .rev()
+            .filter(|size| size % 2 == 1)
+            .find(|size| self.can_spread(candidates, *size))
+            .unwrap_or(size)
+    }
+
+    /// Whether this many voters can be chosen so that no site has a majority of them.
+    fn can_spread(&self, candidates: &[&Node], size: usize) -> bool {
         let at_site = |site| {
             candidates.iter().filter(|it| self.state.site_of(&it.member) == Some(site)).count()
         };
-        let counts: Vec<usize> = self.state.members_by_site().into_keys().map(at_site).collect();
-        let is_spread = |size: &usize| {
-            counts.iter().map(|count| *count.min(&(size / 2))).sum::<usize>() >= *size
-        };
-        (3..=size).rev().filter(|size| size % 2 == 1).find(is_spread).unwrap_or(size)
+        self.state
+            .members_by_site()
+            .into_keys()
+            .map(|site| at_site(site).min(size / 2))
+            .sum::<usize>()
+            >= size
+    }
+
+    fn at_site_of(&self, node: &Node, chosen: &[&Node]) -> usize {
+        chosen
+            .iter()
+            .filter(|other| self.state.are_at_same_site(&other.member, &node.member))
+            .count()
     }
 
     /// Of two candidates for the next vote, the one with the higher rank gets it.
@@ -215,12 +238,15 @@ impl<'a> Group<'a> {
         let in_zone = chosen.iter().filter(|other| zone(other) == zone(node)).count();
         let is_delayed = tags(node).is_some_and(|tags| tags.is_delayed());
         let spares_changes = (node.votes, node.responds(), node.id == self.leader);
-        let is_beside = |other: &&&Node| self.state.are_at_same_site(&other.member, &node.member);
-        let at_site = chosen.iter().filter(is_beside).count();
+        let site_has_server = self
+            .state
+            .site_of(&node.member)
+            .is_none_or(|site| self.state.servers_at(site).next().is_some());
         (
             is_healthy,
             as_single_voter,
-            Reverse(at_site),
+            Reverse(self.at_site_of(node, chosen)),
+            site_has_server,
             !is_delayed,
             Reverse(in_zone),
             spares_changes,

@@ -11,5 +11,5 @@ mod takeover;
 
 pub use check::{Check, Found, PossibleLoss, Precondition};
 pub use preconditions::{first_unmet, uncopied_slots};
-pub use prospect::{Prospect, Takeover};
+pub use prospect::{Prospect, SiteProspect, Takeover};
 pub use takeover::Obstacle;

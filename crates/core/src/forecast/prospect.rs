@@ -9,6 +9,19 @@ pub struct Prospect {
     /// `None` if it is not known who will lead.
     pub leader: Option<MemberName>,
     pub takeover: Takeover,
+    pub voters: Vec<MemberName>,
+    /// `None` if the cluster has only one site.
+    pub sites: Option<SiteProspect>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteProspect {
+    pub active: String,
+    /// The active site has a majority of the voters, so it needs no other site.
+    pub is_independent: bool,
+    /// The other sites that have a server.
+    pub passive: Vec<String>,
+    pub follows_source: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,15 +40,15 @@ pub enum Takeover {
 
 impl ClusterState {
     pub fn prospect(&self) -> Prospect {
-        let leader =
-            self.held().map(|it| it.holder.clone()).filter(|it| self.members.contains_key(it));
+        let leader = self.first_upstream().cloned().filter(|it| self.members.contains_key(it));
         let standbys: Vec<_> = self
             .members
             .keys()
             .filter(|name| self.may_lead(name) && Some(*name) != leader.as_ref())
             .cloned()
             .collect();
-        let voters = voters::forecast(self, |_| (false, true));
+        let mut voters =
+            voters::forecast(self, |name| (self.membership.voters.contains(name), true));
         let takeover = if standbys.len() <= usize::from(leader.is_none()) {
             Takeover::NoStandby
         } else if voters.len().saturating_sub(1) * 2 <= voters.len() {
@@ -43,7 +56,24 @@ impl ClusterState {
         } else {
             Takeover::By { standbys, is_synchronous: self.may_be_synchronous() }
         };
-        Prospect { leader, takeover }
+        voters.sort();
+        Prospect { leader, takeover, sites: self.site_prospect(&voters), voters }
+    }
+
+    fn site_prospect(&self, voters: &[MemberName]) -> Option<SiteProspect> {
+        let sites = self.members_by_site();
+        let active = self.active_site().filter(|_| sites.len() > 1)?;
+        let passive = sites
+            .into_keys()
+            .filter(|site| *site != active && self.servers_at(site).next().is_some());
+        Some(SiteProspect {
+            active: active.to_owned(),
+            is_independent: voters.iter().filter(|name| self.site_of(name) == Some(active)).count()
+                * 2
+                > voters.len(),
+            passive: passive.map(str::to_owned).collect(),
+            follows_source: self.is_standby_cluster(),
+        })
     }
 
     /// Whether strict mode would let all commits on this leader wait, if only these members are running.

@@ -1,6 +1,7 @@
 //! How far a site is behind, and the preconditions of a move to it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::preconditions::check;
@@ -26,6 +27,7 @@ impl<'a> ClusterView<'a> {
         let is_passive = move |site: &&str| {
             state.active_site().is_some_and(|it| it != *site)
                 && state.servers_at(site).next().is_some()
+                && !state.is_standby_cluster()
         };
         state.members_by_site().into_keys().filter(is_passive)
     }
@@ -48,13 +50,22 @@ impl<'a> ClusterView<'a> {
         let sites =
             self.state.members_by_site().into_iter().filter(|_| self.state.voting_site().is_some());
         let small = sites.filter(|(site, members)| {
-            members.len() < MEMBERS_FOR_FAILOVER && self.state.active_site() != Some(site)
+            members.len() < MEMBERS_FOR_FAILOVER
+                && self.state.active_site() != Some(site)
+                && self.state.servers_at(site).next().is_some()
+        });
+        let mut seen = BTreeMap::new();
+        let similar = self.state.members_by_site().into_keys().find_map(|site| {
+            Some(Problem::SimilarSites(
+                [seen.insert(site.to_lowercase(), site)?, site].map(str::to_owned),
+            ))
         });
         small
             .map(|(site, members)| Problem::SmallSite {
                 site: site.to_owned(),
                 members: members.len(),
             })
+            .chain(similar)
             .collect()
     }
 
@@ -83,6 +94,9 @@ impl<'a> ClusterView<'a> {
         let state = self.state;
         if let Some(refusal) = self.unknown_site(site, named_candidate) {
             return (vec![about_site(site, Some(refusal))], None);
+        }
+        if state.is_standby_cluster() {
+            return self.standby_leader_checks_at(Some(site), named_leader, named_candidate);
         }
         // If no member is ready, the checks of the first one say why.
         let best = self
@@ -117,6 +131,9 @@ impl<'a> ClusterView<'a> {
         let state = self.state;
         if let Some(refusal) = self.unknown_site(site, named_candidate) {
             return (vec![about_site(site, Some(refusal))], None);
+        }
+        if state.is_standby_cluster() {
+            return self.standby_leader_checks_at(Some(site), None, named_candidate);
         }
         let rank = |name: &&'a MemberName| {
             let position = self.recent_peer(name).map(|peer| peer.position);

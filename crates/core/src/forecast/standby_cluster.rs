@@ -14,6 +14,16 @@ impl ClusterView<'_> {
         named_leader: Option<&MemberName>,
         named_candidate: Option<&MemberName>,
     ) -> (Vec<Check>, Option<MemberName>) {
+        self.standby_leader_checks_at(self.state.active_site(), named_leader, named_candidate)
+    }
+
+    /// Unless a candidate is named, the best member at this site is chosen.
+    pub(super) fn standby_leader_checks_at(
+        &self,
+        site: Option<&str>,
+        named_leader: Option<&MemberName>,
+        named_candidate: Option<&MemberName>,
+    ) -> (Vec<Check>, Option<MemberName>) {
         let mut checks = vec![self.has_majority()];
         let leader = self.state.standby_leader();
         if let Some((leader, named)) = leader.zip(named_leader) {
@@ -27,6 +37,7 @@ impl ClusterView<'_> {
         }
         let able =
             self.state.members.keys().filter(|name| self.why_not_standby_leader(name).is_none());
+        let able = able.filter(|name| site.is_none() || self.state.site_of(name) == site);
         let best = able.rev().max_by_key(|name| self.recent_status(name).map(|it| it.position));
         let candidate = named_candidate.or(best);
         let unmet = candidate

@@ -4,8 +4,13 @@
 //! leader's epoch, so it can never be the primary of an older one, and the promise of the first standby holds.
 
 use crate::cluster::peer::PeerView;
+use crate::cluster::settings_history::SlotState;
 use crate::cluster::{ClusterState, Tags};
 use crate::ids::MemberName;
+
+/// The parameter with which PostgreSQL copies logical slots to a standby, and the first version that has it.
+pub const SYNC_SLOTS: &str = "sync_replication_slots";
+pub const SYNC_SLOTS_SINCE: u32 = 17;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum WalSource {
@@ -16,6 +21,25 @@ pub enum WalSource {
     Archive,
     /// The source of a standby cluster.
     External,
+}
+
+/// Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
+pub fn may_have_copies(state: &ClusterState) -> bool {
+    let history = &state.settings_history;
+    let previous = history.versions.iter().rev().nth(1);
+    state.settings.has_logical_slots()
+        || previous.is_some_and(|it| it.settings.has_logical_slots())
+        || history.slots.values().any(
+            |it| matches!(it, SlotState::Removed { definition, .. } if definition.is_logical()),
+        )
+}
+
+/// PostgreSQL synchronizes slots only to a standby that streams directly from the primary.
+fn needs_direct_stream(state: &ClusterState) -> bool {
+    let is_on =
+        |value: &String| ["on", "true", "yes", "1"].iter().any(|on| value.eq_ignore_ascii_case(on));
+    state.postgres_major() >= Some(SYNC_SLOTS_SINCE)
+        && (may_have_copies(state) || state.settings.parameters.get(SYNC_SLOTS).is_some_and(is_on))
 }
 
 /// The tag `replicatefrom`, unless it would make the WAL leave the leader's site and return.
@@ -32,6 +56,7 @@ pub(crate) fn relays<'a>(
 ) -> impl Iterator<Item = &'a MemberName> {
     let is_plain = |tags: &Tags| tags.replicatefrom().is_none() && !tags.nostream();
     let needs_relay = !state.is_at_leaders_site(member)
+        && !needs_direct_stream(state)
         && state.members.get(member).is_some_and(|it| is_plain(&it.tags));
     let earlier = state.members.iter().take_while(move |(name, _)| needs_relay && *name < member);
     // A member with the tag nofailover has no slots for the others.

@@ -268,6 +268,8 @@ pub enum Replay {
     NeedsRestart,
     /// PostgreSQL reports that the WAL of its upstream server does not continue the data.
     WalDoesNotFit(Diagnostic),
+    /// The source of a standby cluster reports that it has removed the WAL that its standby leader needs.
+    RemovedAtSource,
 }
 
 /// The synchronous standbys of a primary, as far as they are known.

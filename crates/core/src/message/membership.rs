@@ -160,11 +160,34 @@ impl Display for Side {
 
 impl Display for Prospect {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        self.write_takeover(f)?;
+        write!(f, "\n{}", self.of_voters())
+    }
+}
+
+impl Prospect {
+    /// The voters, and the failures that they survive.
+    pub fn of_voters(&self) -> String {
+        let names = crate::text::list(&self.voters);
+        let voters = match self.voters.len().saturating_sub(1) / 2 {
+            0 => format!("Voters: {names}. The cluster stops if a voter fails."),
+            1 => format!("Voters: {names}. They keep a majority if one of them fails."),
+            count => format!("Voters: {names}. They keep a majority if {count} of them fail."),
+        };
+        self.sites.iter().fold(voters, |voters, sites| format!("{voters}\n{sites}"))
+    }
+
+    fn write_takeover(&self, f: &mut Formatter<'_>) -> Result {
         let leader = self.leader.as_ref().map_or("the leader", |name| name.as_str());
         write!(f, "If {leader} fails now, ")?;
         match &self.takeover {
-            Takeover::NoStandby => f.write_str(
-                "no member can take over. Add a server with `howdah member add NAME=HOST`.",
+            Takeover::NoStandby => write!(
+                f,
+                "no member can take over. Add a server with `howdah member add NAME=HOST{}`.",
+                self.sites
+                    .as_ref()
+                    .map(|sites| format!(" --site {}", sites.active))
+                    .unwrap_or_default()
             ),
             Takeover::NoMajority { site } => write!(
                 f,

@@ -4,6 +4,7 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::duration;
 use crate::cluster::operation::SiteRefusal;
+use crate::forecast::SiteProspect;
 use crate::status::ClusterView;
 
 impl Display for SiteRefusal {
@@ -25,6 +26,31 @@ impl Display for SiteRefusal {
             ),
             Self::MayLoseCommits => {
                 f.write_str("the site may lack the last commits; --allow-data-loss accepts this")
+            }
+        }
+    }
+}
+
+impl Display for SiteProspect {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        let active = &self.active;
+        match self.is_independent {
+            true => write!(
+                f,
+                "Site {active} continues if it is cut off, or if all other sites are lost. "
+            )?,
+            false => write!(
+                f,
+                "Site {active} continues if one other site is lost, but stops if it is cut off from all of them. "
+            )?,
+        }
+        write!(f, "If site {active} is lost, ")?;
+        let Some(site) = self.passive.first() else { return f.write_str("no server remains.") };
+        match (self.is_independent, self.follows_source) {
+            (true, false) => write!(f, "you must run `howdah recover` at {site}."),
+            (true, true) => write!(f, "you must run `howdah adopt` at {site}."),
+            (false, _) => {
+                write!(f, "you must run `howdah failover --site {site} --allow-data-loss`.")
             }
         }
     }

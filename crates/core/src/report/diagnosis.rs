@@ -128,7 +128,8 @@ impl ClusterReport {
             found.push(Problem::TwoVoters);
         } else if total == 1 && self.members.len() > 1 {
             let voter = self.members.iter().find(|member| member.raft_role == RaftRole::Voter);
-            found.extend(voter.map(|voter| Problem::OneVoter(voter.name.clone())));
+            let site = self.prospect(None, &[]).sites.map(|sites| sites.active);
+            found.extend(voter.map(|voter| Problem::OneVoter { voter: voter.name.clone(), site }));
         }
         found.extend([NODE, ZONE].into_iter().find_map(|tag| self.shared_place(tag)));
         found

@@ -1,35 +1,41 @@
 //! The forecast for a change of the members, as a client calculates it from a report.
 
 use super::ClusterReport;
-use crate::cluster::sites::{SITE, Sites};
+use crate::cluster::sites::Sites;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{ClusterState, LeaderRecord, LeaseState, Member, Tags};
 use crate::forecast::Prospect;
-use crate::level::FEATURE_LEVEL;
-use crate::status::{MemberReport, MemberRole};
+use crate::level::{FEATURE_LEVEL, V0_4_0};
+use crate::status::{MemberReport, RaftRole};
 
 impl ClusterReport {
-    /// `added` has the name of a new member, whether it is a witness, and its tag `site`.
-    pub fn prospect(
-        &self,
-        added: Option<(&str, bool, Option<&str>)>,
-        removed: &[String],
-    ) -> Prospect {
-        let new = added.filter(|(name, ..)| self.any_member(name).is_none()).map(
-            |(name, is_witness, site)| MemberReport {
-                name: name.into(),
-                role: if is_witness { MemberRole::Witness } else { MemberRole::Replica },
-                tags: site.map(|site| (SITE.to_owned(), site.to_owned())).into_iter().collect(),
-                ..MemberReport::default()
-            },
-        );
-        self.state_with(self.all_members().filter(|it| !removed.contains(&it.name.0)).chain(&new))
-            .prospect()
+    /// The state after a member was added or replaced, and others were removed.
+    pub fn prospect(&self, added: Option<&MemberReport>, removed: &[String]) -> Prospect {
+        let stays = |member: &&MemberReport| {
+            !removed.contains(&member.name.0) && added.is_none_or(|new| new.name != member.name)
+        };
+        self.state_with(self.all_members().filter(stays).chain(added)).prospect()
+    }
+
+    /// The state after a move to this site; `None` if it has no server.
+    pub fn prospect_at(&self, site: &str) -> Option<Prospect> {
+        let mut state = self.state_with(self.all_members());
+        state.servers_at(site).next()?;
+        (state.leader, state.sites) =
+            (None, Some(Sites { active: Some(site.to_owned()), next: None }));
+        Some(state.prospect())
+    }
+
+    /// The site of the leader, or of the standby leader.
+    pub fn active_site(&self) -> Option<&str> {
+        let leader = self.members.iter().find(|member| member.leads()).or(self.standby_leader())?;
+        Some(self.site_of(&leader.tags))
     }
 
     /// A client does not have the replicated state. This is the part of it that decides who votes and who may lead.
     fn state_with<'a>(&self, members: impl Iterator<Item = &'a MemberReport>) -> ClusterState {
-        let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+        let feature_level = if self.feature_level == V0_4_0 { V0_4_0 } else { FEATURE_LEVEL };
+        let mut state = ClusterState { feature_level, ..ClusterState::default() };
         for member in members {
             let tags = Tags {
                 nofailover: member.has_tag("nofailover"),
@@ -42,13 +48,17 @@ impl ClusterReport {
                 &mut state.members
             };
             list.insert(member.name.clone(), Member { tags, ..Member::default() });
+            state
+                .membership
+                .voters
+                .extend((member.raft_role == RaftRole::Voter).then(|| member.name.clone()));
             state.fenced.extend(member.fenced.then(|| member.name.clone()));
         }
         let lease =
             |holder| LeaderRecord { holder, state: LeaseState::Held, ..LeaderRecord::default() };
         state.leader = self.leader.clone().map(lease);
-        let leader = self.members.iter().find(|member| member.leads());
-        let active = leader.map(|member| self.site_of(&member.tags).to_owned());
+        state.settings.standby_cluster = self.is_standby_cluster().then(Default::default);
+        let active = self.active_site().map(str::to_owned);
         state.sites = (!self.ignores_site_tag).then_some(Sites { active, next: None });
         state.settings.synchronous_mode =
             if self.synchrony.is_some() { Mode::Quorum } else { Mode::Off };
@@ -59,6 +69,8 @@ impl ClusterReport {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::sites::SITE;
+    use crate::status::MemberRole;
 
     #[test]
     fn each_layout_names_the_next_step() {
@@ -73,8 +85,18 @@ mod tests {
             (Some(("w", true, None)), "", "`howdah edit-config -s synchronous_mode=quorum`."),
             (Some(("d1", false, Some("dr"))), "", "NAME=HOST --witness --site main`."),
             (Some(("d1", false, Some("dr"))), "n2", "no member can take over"),
+            (Some(("w", true, Some("third"))), "", "Voters: n1, n2 and w. They keep a majority"),
+            (
+                Some(("d1", false, Some("dr"))),
+                "",
+                "If site main is lost, you must run `howdah recover` at dr.",
+            ),
         ] {
-            let text = report.prospect(added, &[removed.to_owned()]).to_string();
+            let new = added.map(|(name, is_witness, site)| MemberReport {
+                tags: site.map(|site| (SITE.to_owned(), site.to_owned())).into_iter().collect(),
+                ..member(name, if is_witness { MemberRole::Witness } else { MemberRole::Replica })
+            });
+            let text = report.prospect(new.as_ref(), &[removed.to_owned()]).to_string();
             assert!(text.contains(part), "{added:?}, {removed}: {text}");
         }
     }

@@ -12,7 +12,7 @@ pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(),
     // The data was compared with the leader's, so clients may read it.
     let (_, before) = postgres.configuration.last_written();
     let mode = if before == HbaMode::Open { before } else { HbaMode::Readers { has_maps: true } };
-    postgres.diagnosis.set_wal_does_not_fit(None);
+    postgres.diagnosis.set_dead_end(None);
     postgres.configuration.write_files(settings(postgres, upstream)?, mode)?;
     postgres.server.reload().await
 }

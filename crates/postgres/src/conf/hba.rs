@@ -95,13 +95,16 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
     put(format!("local {databases} \"{}\" peer map=howdah", roles.superuser));
     put(format!("local {own} \"{}\" peer map=howdah", roles.replication));
     // With certificates, a stolen password is not enough to connect, and the address does not matter.
-    let (kind, method, addresses) = match settings.tls {
-        Some(_) => ("hostssl", "scram-sha-256 clientcert=verify-ca", vec!["all".to_owned()]),
+    let (kind, options, addresses) = match settings.tls {
+        Some(_) => ("hostssl", " clientcert=verify-ca", vec!["all".to_owned()]),
         None => {
             let kind = if settings.requires_tls { "hostssl" } else { "host" };
-            (kind, "scram-sha-256", settings.addresses.sources.iter().map(with_mask).collect())
+            (kind, "", settings.addresses.sources.iter().map(with_mask).collect())
         }
     };
+    // A standby cluster has the source's passwords. The method `md5` uses SCRAM, too, if the password is stored for it.
+    let method =
+        format!("{}{options}", if settings.is_standby_cluster { "md5" } else { "scram-sha-256" });
     for address in addresses {
         put(format!("{kind} replication \"{}\" {address} {method}", roles.replication));
         if settings.syncs_slots {

@@ -206,10 +206,17 @@ pub(super) async fn create_slot(
     slot: &str,
 ) -> Result<(), RequestError> {
     let command = format!("CREATE_REPLICATION_SLOT \"{slot}\" PHYSICAL RESERVE_WAL");
-    match psql(postgres.install(), &connection(postgres, host)?, &[&command]).await {
-        Err(why) if !why.to_string().contains("already exists") => Err(why),
-        _ => Ok(()),
+    let (install, server) = (postgres.install(), &connection(postgres, host)?);
+    match psql(install, server, &[&command]).await {
+        Err(why) if why.to_string().contains("already exists") => {}
+        result => return result.map(drop),
     }
+    // A slot that has lost its WAL has no position, and PostgreSQL 18 refuses to use it. Version 14 lacks this command.
+    let state = psql(install, server, &[&format!("READ_REPLICATION_SLOT \"{slot}\"")]).await;
+    if state.is_ok_and(|row| row.trim() == "physical||") {
+        psql(install, server, &[&format!("DROP_REPLICATION_SLOT \"{slot}\""), &command]).await?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -101,6 +101,7 @@ fn replay(args: &mut Args<'_>) -> Result<Replay, Box<dyn Error>> {
     Ok(match args.word() {
         Some("held") => Replay::Held,
         Some("needs-restart") => Replay::NeedsRestart,
+        Some("removed-at-source") => Replay::RemovedAtSource,
         Some("wal-does-not-fit") => Replay::WalDoesNotFit(Diagnostic("simulated".into())),
         _ => return Err("unknown state of the replay".into()),
     })

@@ -26,6 +26,13 @@ impl Sim {
         let name = MemberName::from(if self.sites.exist() { HOSTS_AT_SITES } else { HOSTS }[nth]);
         match self.chance.between(0, 7) {
             _ if self.is_recovering() || !self.has_majority() => {}
+            // A new site would have one server, which strict mode does not permit.
+            _ if self.sites.are_drawn
+                && self
+                    .state
+                    .members
+                    .keys()
+                    .all(|it| self.sites.of(it) != self.sites.of(&name)) => {}
             _ if self.node_of(&name).is_none() => self.add(&name),
             0..=2 => self.remove_if_permitted(&name),
             3..=5 => self.replace(&name),

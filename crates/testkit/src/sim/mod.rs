@@ -23,6 +23,7 @@ mod group;
 mod host;
 pub mod interruptions;
 mod lasting;
+mod layouts;
 mod log;
 mod membership;
 mod operator;
@@ -150,6 +151,12 @@ pub struct Sim {
 impl Sim {
     /// A cluster of three members with empty data directories and these settings.
     pub fn with(seed: u64, settings: Settings) -> Self {
+        let mut sim = Self::without_members(seed, settings);
+        ["n1", "n2", "n3"].into_iter().for_each(|name| sim.add_member(name.into()));
+        sim
+    }
+
+    fn without_members(seed: u64, settings: Settings) -> Self {
         let timings = Timings::for_profile(Profile::Default, Profile::Default.ttl())
             .expect("the default profile is valid");
         let mut sim = Self {
@@ -194,7 +201,6 @@ impl Sim {
             scope: "sim".into(),
             settings,
         }));
-        ["n1", "n2", "n3"].into_iter().for_each(|name| sim.add_member(name.into()));
         sim
     }
 
@@ -253,6 +259,7 @@ impl Sim {
             {
                 self.report.recovered_after = since.since(faults_ended);
                 self.check_takeover()?;
+                self.run_everyday_command()?;
                 return Ok(self.report);
             }
         }

@@ -14,11 +14,16 @@ use super::faults::Fault;
 use super::group::WITNESS;
 use super::recovery::is_first_of_recovery;
 
-const SECOND: &str = "dr";
+pub(super) const SECOND: &str = "dr";
+pub(super) const THIRD: &str = "third";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sites {
-    count: usize,
+    pub count: usize,
+    /// The site of the witness, unless that is the first one.
+    pub of_witness: Option<&'static str>,
+    /// See [`Sim::with_drawn_layout`].
+    pub are_drawn: bool,
     /// The sites that an operator has named, or whose leader could not admit clients, since the cluster was last at rest.
     named: BTreeSet<&'static str>,
 }
@@ -30,7 +35,8 @@ impl Sites {
 
     pub fn of(&self, host: &MemberName) -> &'static str {
         match host.as_str() {
-            WITNESS if self.count == 3 => "third",
+            WITNESS => self.of_witness.unwrap_or(DEFAULT_SITE),
+            name if name.starts_with('t') && self.exist() => THIRD,
             name if name.starts_with('d') && self.exist() => SECOND,
             _ => DEFAULT_SITE,
         }
@@ -54,6 +60,7 @@ impl Sim {
         ["d1", "d2"].into_iter().for_each(|name| self.add_member(name.into()));
         self.simulate_group();
         if count == 3 {
+            self.sites.of_witness = Some(THIRD);
             self.add(&WITNESS.into());
         }
         self
@@ -101,15 +108,21 @@ impl Sim {
 
     /// Whether these voters obey rule T1; `None` without sites.
     pub(super) fn expected_voters(&self, voters: &[&MemberName]) -> Option<bool> {
-        let at = |site| voters.iter().filter(|name| self.sites.of(name) == site).count();
-        match self.sites.count {
-            2 => Some(
-                self.state
-                    .leader
-                    .as_ref()
-                    .is_none_or(|it| at(self.sites.of(&it.holder)) == voters.len()),
-            ),
-            3 => Some(at(DEFAULT_SITE).max(at(SECOND)) * 2 < voters.len()),
+        let at = |site: &str| voters.iter().filter(|name| self.sites.of(name) == site).count();
+        let state = &self.state;
+        let sites: BTreeSet<_> = state.all_members().map(|(name, _)| self.sites.of(name)).collect();
+        let leader = state.leader.as_ref().map(|record| &record.holder).or(state.standby_leader());
+        let is_pair_with_witness = state.members.len() == 2
+            && state.any_member(&WITNESS.into()).is_some()
+            && state
+                .members
+                .keys()
+                .all(|name| self.sites.of(name) != self.sites.of(&WITNESS.into()));
+        match sites.len() {
+            2 if !is_pair_with_witness => {
+                Some(leader.is_none_or(|leader| at(self.sites.of(leader)) == voters.len()))
+            }
+            3 => Some(sites.iter().all(|site| at(site) * 2 < voters.len())),
             _ => None,
         }
     }
@@ -124,6 +137,11 @@ impl Sim {
         };
         self.sites.named.extend(named.map(|name| self.sites.of(name)));
         let state = self.state.clone();
+        if let (Some(old), Some(new)) = (before.standby_leader(), state.standby_leader())
+            && self.sites.of(old) != self.sites.of(new)
+        {
+            self.fail(format!("{new} follows the source at a site that no operator has named"));
+        }
         let (Some(old), Some(new)) = (&before.leader, state.held()) else { return };
         let (from, to) = (self.sites.of(&old.holder), self.sites.of(&new.holder));
         if from != to {

@@ -80,6 +80,7 @@ async fn found_group(
         cause: Diagnostic(why.to_string()),
     };
     let survey = settled_survey(run).await.map_err(failed)?;
+    let surveyed_at = clock::wall();
     let members = node.with_view(|view| {
         check_group(view, &survey, rival.is_some())?;
         evidence::answering(view, &survey).map_err(OperationError::Membership)
@@ -94,7 +95,7 @@ async fn found_group(
     }
     (plan.archived, plan.archived_timeline) =
         (archive.replayed.map(|(end, _)| end), archive.timeline);
-    let mut response = plan::describe(&survey, &members, (&plan, &archive), request);
+    let mut response = plan::describe((&survey, surveyed_at), &members, (&plan, &archive), request);
     response.other_side = rival.map(|it| it.member.0).unwrap_or_default();
     if request.dry_run {
         return Ok(response);

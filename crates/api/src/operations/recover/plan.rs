@@ -44,7 +44,7 @@ pub(super) fn checked(
 }
 
 pub(super) fn describe(
-    survey: &Survey,
+    (survey, surveyed_at): (&Survey, WallTime),
     members: &[Answering],
     (plan, archive): (&Plan, &FromArchive),
     request: &RecoverRequest,
@@ -54,7 +54,7 @@ pub(super) fn describe(
         |it: &Answering| it.with_data().map(|status| (status.position, status.facts.last_commit));
     let best = members.iter().filter_map(of_member).chain(archive.replayed).max();
     let contact_age = survey.copies.values().filter_map(|copy| copy.contact_age).min();
-    let last_contact = contact_age.map(|age| clock::wall() - age).or(state.last_renewal);
+    let last_contact = contact_age.map(|age| surveyed_at - age).or(state.last_renewal);
     // Without a time, the promise would say nothing.
     let loss = match last_contact {
         Some(_) => plan.loss(state),

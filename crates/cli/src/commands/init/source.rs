@@ -16,6 +16,13 @@ pub(super) struct Source {
     pub settings: String,
 }
 
+/// The warning for a standby cluster without a slot.
+pub(super) fn without_slot(args: &InitArgs) -> Option<String> {
+    let text = "if the source removes WAL during a break of the link, all data is copied again; --standby-slot NAME makes \
+                the source keep its WAL";
+    (args.standby_user.is_some() && args.standby_slot.is_none()).then(|| text.to_owned())
+}
+
 /// `None` without `--standby-of`.
 pub(super) fn of(args: &InitArgs) -> Result<Option<Source>, Failure> {
     let Some(user) = &args.standby_user else { return Ok(None) };
@@ -32,12 +39,17 @@ pub(super) fn of(args: &InitArgs) -> Result<Option<Source>, Failure> {
         ports.push(port.to_string());
     }
     let (user, password) = (quoted(user), quoted(password));
+    let slot = args
+        .standby_slot
+        .as_ref()
+        .map(|name| format!(", primary_slot_name: {}", quoted(name)))
+        .unwrap_or_default();
     Ok(Some(Source {
         authentication: format!(
             "  authentication: {{ replication: {{ username: {user}, password: {password} }} }}\n"
         ),
         settings: format!(
-            "    # Remove this after `howdah promote`; see docs/standby-clusters.md.\n    standby_cluster: {{ host: {}, port: {} }}\n",
+            "    # Remove this after `howdah promote`; see docs/standby-clusters.md.\n    standby_cluster: {{ host: {}, port: {}{slot} }}\n",
             quoted(hosts.join(",")),
             quoted(ports.join(","))
         ),

@@ -53,6 +53,8 @@ pub struct Candidate {
     pub priority: u32,
     /// It could not continue a logical slot, or lacks an extension. In mode `on`, only the selected standbys can take over.
     pub is_incomplete: bool,
+    /// A rolling restart waits to make it the leader again.
+    pub is_next_leader: bool,
     /// A failure of the zone would take both copies of a commit, so it is used only if the others are too few.
     pub is_in_leaders_zone: bool,
     pub flushed: Lsn,
@@ -95,6 +97,7 @@ pub fn choose(
     eligible.sort_by_key(|one| {
         (
             one.is_in_leaders_zone,
+            !one.is_next_leader,
             Reverse(one.priority),
             one.is_incomplete,
             !selected(one),
@@ -128,6 +131,7 @@ mod tests {
             nosync: false,
             priority: 1,
             is_incomplete: false,
+            is_next_leader: false,
             is_in_leaders_zone: false,
             flushed: Lsn(flushed),
         }
@@ -173,6 +177,8 @@ mod tests {
         assert_eq!(named(&ON, &all, &present), Some((1, "n2".into())));
         all[1].priority = 2;
         assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
+        let switches_back = [Candidate { is_next_leader: true, ..all[0].clone() }, all[1].clone()];
+        assert_eq!(named(&ON, &switches_back, &CommitQuorum::none()), Some((1, "n2".into())));
         (all[1].priority, all[0].is_incomplete) = (1, true);
         assert_eq!(named(&ON, &all, &present), Some((1, "n3".into())));
         // A member whose data was replaced is a different standby.

@@ -33,6 +33,29 @@ impl Cluster {
         cluster
     }
 
+    /// Each letter is the site of a member. A capital letter stands for a witness.
+    fn at_sites(sites: &str) -> Self {
+        let mut cluster = Self::new(sites.len() as u64, 1);
+        let state = &mut cluster.state;
+        for ((name, mut member), site) in
+            std::mem::take(&mut state.members).into_iter().zip(sites.chars())
+        {
+            member
+                .tags
+                .other
+                .insert(crate::cluster::sites::SITE.into(), site.to_ascii_lowercase().into());
+            let list = if site.is_uppercase() {
+                &mut state.membership.witnesses
+            } else {
+                &mut state.members
+            };
+            list.insert(name, member);
+        }
+        state.sites = Some(crate::cluster::sites::Sites { active: Some("a".into()), next: None });
+        state.feature_level = crate::level::V0_5_0;
+        cluster
+    }
+
     fn lead(&mut self, holder: &str) {
         let (holder, state) = (holder.into(), LeaseState::Held);
         self.state.leader = Some(LeaderRecord { holder, state, ..LeaderRecord::default() });
@@ -73,17 +96,34 @@ fn the_number_of_voters_is_odd_and_at_most_five() {
 #[test]
 fn a_group_is_complete_without_the_votes_that_its_sites_forbid() {
     for (sites, voters) in [("aaaaa", 5), ("aaabb", 3), ("abbbb", 1), ("aaabc", 3), ("aabbc", 5)] {
-        let mut cluster = Cluster::new(5, 1);
-        for (member, site) in cluster.state.members.values_mut().zip(sites.chars()) {
-            member.tags.other.insert(crate::cluster::sites::SITE.into(), site.into());
-        }
-        cluster.state.sites =
-            Some(crate::cluster::sites::Sites { active: Some("a".into()), next: None });
+        let mut cluster = Cluster::at_sites(sites);
         let is_complete = |it: &Cluster| is_complete(&it.state, &it.nodes, it.raft_leader);
         assert_eq!(is_complete(&cluster), voters == 1, "{sites}");
         assert_eq!(cluster.settle().len(), voters, "{sites}");
         assert!(is_complete(&cluster), "{sites}");
     }
+}
+
+#[test]
+fn a_witness_at_another_site_votes_only_if_two_servers_need_it() {
+    for (sites, voters) in [
+        ("aaB", &[1, 2, 3][..]),
+        ("aBBa", &[1, 2, 4]),
+        ("aaaB", &[1, 2, 3]),
+        ("aBB", &[1]),
+        ("aabB", &[1]),
+    ] {
+        assert_eq!(Cluster::at_sites(sites).settle(), voters, "{sites}");
+    }
+}
+
+#[test]
+fn a_silent_third_site_gives_no_other_one_a_majority() {
+    let mut cluster = Cluster::at_sites("aaabbC");
+    assert_eq!(cluster.settle(), [1, 2, 4, 5, 6]);
+    cluster.nodes[5].contact = Contact::Silent(LONG);
+    cluster.nodes[1].contact = Contact::Silent(LONG);
+    assert_eq!(cluster.settle(), [1, 3, 4, 5, 6]);
 }
 
 #[test]

@@ -122,7 +122,9 @@ fn why_open(view: &View<'_>, open: &Election, why: &Rejection) -> Reason {
         return Reason::ElectionBlocked(Rejection::SurvivorsWithoutData(names.clone()));
     }
     let may_help = |name: &&MemberName| match why {
-        Rejection::LeaderMissing(leaders) => leaders.contains(name),
+        Rejection::LeaderMissing(names) | Rejection::SurvivorsMissing(names) => {
+            names.contains(name)
+        }
         other => matches!(other, Rejection::AcknowledgedMissing(_)),
     };
     let will_vote = |name: &&MemberName| {

@@ -422,6 +422,7 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
         ),
         is_in_leaders_zone: view.state.is_in_leaders_zone(&standby.member),
         priority: tags.sync_priority,
+        is_next_leader: view.state.awaited_leader() == Some(&standby.member),
         is_incomplete: view.recent_peer(&standby.member).is_some_and(|peer| peer.facts.lacks_slot)
             || view.state.lacks_extension(&standby.member),
         flushed,

@@ -74,9 +74,10 @@ problems! {
             "add a third member, which can be a witness, with `howdah member add`"
         }
         /// The cluster has two members. It survives the loss of the standby. See [Witness](members.md#witness).
-        OneVoter = "one_voter", Warning, Problem::OneVoter(name) => {
+        OneVoter = "one_voter", Warning, Problem::OneVoter { voter: name, site } => {
+            let _site = site.as_ref().map(|site| format!(" --site {site}")).unwrap_or_default();
             "{name} is the only voter, so no other member takes over automatically if its machine fails",
-            "add a witness with `howdah member add NAME=HOST --witness`; until then, a failover needs `howdah recover`"
+            "add a witness with `howdah member add NAME=HOST --witness{_site}`; until then, a failover needs `howdah recover`"
         }
         /// The [tags](members.md#voters) `node` and `zone` say where a member runs. An empty tag says nothing.
         SharedPlace = "shared_place", Advice, Problem::SharedPlace { kind, place, members } => {
@@ -88,6 +89,11 @@ problems! {
         SmallSite = "small_site", Warning, Problem::SmallSite { site, members } => {
             "site {site} would have no automatic failover, because it has only {members} of the three members that this needs",
             "add a server or a witness there: `howdah member add NAME=HOST --site {site}`"
+        }
+        /// A further site changes the [voters](sites.md#layouts), so the active site can come to depend on the link.
+        SimilarSites = "similar_sites", Warning, Problem::SimilarSites([one, other]) => {
+            "{one} and {other} count as two sites, although their names differ only by case",
+            "correct the tag `site` in the members' files, and run `howdah reload`"
         }
         /// See the [limits of the round trip](planning.md#zones). A link that is full for a long time has the same effect.
         DistantSite = "distant_site", Warning, Problem::DistantSite { site, limit } => {
@@ -493,6 +499,12 @@ problems! {
     }
 
     "Replication" {
+        /// See [Standby clusters](standby-clusters.md#when-the-source-removes-wal).
+        SourceLacksWal = "source_lacks_wal", Error, Problem::SourceLacksWal => {
+            "the source has removed WAL that the standby leader needs",
+            "Howdah copies the source again, unless standby_cluster.restore_command is set; if that command cannot provide \
+             the WAL, run `howdah reinit {member}`; standby_cluster.primary_slot_name prevents this"
+        }
         /// See [A standby does not stream](troubleshooting.md#a-standby-does-not-stream).
         NotStreaming = "not_streaming", Warning, Problem::NotStreaming(cause) => {
             "PostgreSQL cannot stream from the leader ({cause})",

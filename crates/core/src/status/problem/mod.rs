@@ -54,6 +54,7 @@ pub enum Problem {
     UnknownUpstream(String),
     ReplicationLoop(Vec<MemberName>),
     NoRestoreCommand,
+    SourceLacksWal,
     Backup(BackupProblem),
     /// A problem of one of two stores. It is only a warning if the other store makes up for it.
     InStore {
@@ -278,7 +279,13 @@ pub enum Problem {
     PauseRequested,
     NoCandidate,
     TwoVoters,
-    OneVoter(MemberName),
+    OneVoter {
+        voter: MemberName,
+        /// `None` without sites.
+        site: Option<String>,
+    },
+    /// The names of these sites differ only by case.
+    SimilarSites([String; 2]),
     /// The cluster stops if the node or the zone of these members fails.
     SharedPlace {
         /// The name of the tag.

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use howdah_core::ClusterState;
-use howdah_core::cluster::settings_history::SlotState;
+use howdah_core::member::cascade::{self, SYNC_SLOTS as SYNC, may_have_copies};
 
 use super::{Configuration, RequestError, lock};
 use crate::conf::adopted_values;
@@ -12,8 +11,6 @@ use crate::conf::settings::{boolean, parse_sync_names};
 use crate::data::needs;
 use crate::server::slots::slot_name;
 use crate::versions;
-
-const SYNC: &str = "sync_replication_slots";
 
 /// What was derived when the files were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,17 +21,6 @@ pub(super) struct Derived {
     pub is_awaited: bool,
     /// The leader has no place for this member's slot. Commits may wait for this member, so it streams without one.
     pub lacks_slot: bool,
-}
-
-/// Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
-fn may_have_copies(state: &ClusterState) -> bool {
-    let history = &state.settings_history;
-    let previous = history.versions.iter().rev().nth(1);
-    state.settings.has_logical_slots()
-        || previous.is_some_and(|it| it.settings.has_logical_slots())
-        || history.slots.values().any(
-            |it| matches!(it, SlotState::Removed { definition, .. } if definition.is_logical()),
-        )
 }
 
 impl Configuration {
@@ -61,6 +47,12 @@ impl Configuration {
         let major = self.context.install().major;
         let needs = needs::unmet(&self.context.config.data_dir, major, &wanted).into_iter();
         derived.extend(needs.map(|it| (it.name.to_owned(), it.value)));
+        // Behind another standby, PostgreSQL can neither advance nor drop its copies. Without feedback, vacuum invalidates them.
+        if versions::has_slot_sync(major)
+            && !cascade::upstreams(&self.context.state(), &self.context.config.name).is_empty()
+        {
+            return derived;
+        }
         // Otherwise, vacuum would remove rows of the catalog that the copies need.
         if may_have_copies(&self.context.state()) {
             derived.insert("hot_standby_feedback".to_owned(), "on".to_owned());

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use howdah_core::member::view::Replay;
 use howdah_core::text::Diagnostic;
 
 use super::{Context, lock};
@@ -19,8 +20,8 @@ struct Findings {
     counted: bool,
     /// How many servers have ended because of the data, and the last cause.
     damage: Option<(u32, Diagnostic)>,
-    /// See `Replay::WalDoesNotFit`.
-    wal_does_not_fit: Option<Diagnostic>,
+    /// Why the data cannot be continued by streaming.
+    dead_end: Option<Replay>,
 }
 
 pub struct Diagnosis {
@@ -33,8 +34,8 @@ impl Diagnosis {
         Self { context, findings: Mutex::default() }
     }
 
-    pub(super) fn wal_does_not_fit(&self) -> Option<Diagnostic> {
-        lock(&self.findings).wal_does_not_fit.clone()
+    pub(super) fn dead_end(&self) -> Option<Replay> {
+        lock(&self.findings).dead_end.clone()
     }
 
     /// Called before a start, and for a server of an earlier agent.
@@ -74,10 +75,10 @@ impl Diagnosis {
     /// Called when the data was replaced, or an operator may have repaired it.
     pub fn forget_damage(&self) {
         let mut diagnosis = lock(&self.findings);
-        (diagnosis.damage, diagnosis.wal_does_not_fit) = (None, None);
+        (diagnosis.damage, diagnosis.dead_end) = (None, None);
     }
 
-    pub(crate) fn set_wal_does_not_fit(&self, cause: Option<Diagnostic>) {
-        lock(&self.findings).wal_does_not_fit = cause;
+    pub(crate) fn set_dead_end(&self, cause: Option<Replay>) {
+        lock(&self.findings).dead_end = cause;
     }
 }

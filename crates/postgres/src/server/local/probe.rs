@@ -279,7 +279,7 @@ impl Probes {
         if streams || was_promoted {
             self.context.problems.set(Detector::NotStreaming, None);
         }
-        let does_not_fit = self.diagnosis.wal_does_not_fit().filter(|_| !streams);
+        let dead_end = self.diagnosis.dead_end().filter(|_| !streams);
         let is_held = probe.replay_paused || probe.replay_delayed;
         let has_remote_apply = self.commits_wait_for_replay();
         ServerStatus {
@@ -288,7 +288,7 @@ impl Probes {
             } else if self.configuration.may_catch_up(probe) {
                 Replay::FromArchive
             } else {
-                does_not_fit.map_or(Replay::Continues, Replay::WalDoesNotFit)
+                dead_end.unwrap_or_default()
             },
             has_remote_apply,
             replayed_by: if has_remote_apply && !probe.in_recovery {

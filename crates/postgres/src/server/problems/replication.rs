@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::member::view::Replay;
 use howdah_core::status::problem::SlotObstacle;
 use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, Problem};
@@ -16,6 +17,8 @@ use crate::server::session::{Probe, Session, Slot, WalReceiver};
 use crate::server::slots::{self, SlotChange};
 use crate::wal::saved_wal::segment_of;
 
+/// A part of the error of a WAL sender that lacks the requested segment.
+const WAL_REMOVED: &str = "has already been removed";
 /// A slot that retains less WAL than this, in bytes, is harmless.
 const HARMLESS_BYTES: u64 = 64 << 20;
 /// A slot in use is reported only if it retains WAL of this age. A logical one advances only every 15 s.
@@ -37,7 +40,7 @@ pub(super) async fn check_stream(
     let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
     if streams || !probe.in_recovery || probe.upstream.is_empty() {
         *since = None;
-        postgres.diagnosis.set_wal_does_not_fit(None);
+        postgres.diagnosis.set_dead_end(None);
         let gets_none = postgres.configuration.uses_only_archive()
             && postgres.configuration.restore_command().is_none();
         let problem = gets_none.then_some(Problem::NoRestoreCommand);
@@ -50,13 +53,19 @@ pub(super) async fn check_stream(
     };
     let Ok((end, cause)) = crate::spawn_blocking(read).await else { return };
     *since = Some(end);
-    let cause = cause.map(|cause| (cause.is_in_data, Diagnostic(cause.text)));
-    postgres.diagnosis.set_wal_does_not_fit(
-        cause.clone().filter(|(is_in_data, _)| *is_in_data).map(|(_, text)| text),
-    );
-    if let Some((_, text)) = cause {
-        postgres.context.problems.set(Detector::NotStreaming, Some(Problem::NotStreaming(text)));
-    }
+    let Some(cause) = cause else { return postgres.diagnosis.set_dead_end(None) };
+    let follows_source = postgres.state().standby_leader() == Some(&postgres.context.config.name);
+    let (is_removed, text) =
+        (follows_source && cause.text.contains(WAL_REMOVED), Diagnostic(cause.text));
+    let (dead_end, problem) = match is_removed {
+        true => (Some(Replay::RemovedAtSource), Problem::SourceLacksWal),
+        false => (
+            cause.is_in_data.then(|| Replay::WalDoesNotFit(text.clone())),
+            Problem::NotStreaming(text),
+        ),
+    };
+    postgres.diagnosis.set_dead_end(dead_end);
+    postgres.context.problems.set(Detector::NotStreaming, Some(problem));
 }
 
 /// Reports the slot that retains most WAL, if that is more than half of its limit or more than the free space. The unused

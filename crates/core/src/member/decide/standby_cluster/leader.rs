@@ -48,7 +48,10 @@ pub(super) fn request(view: &View<'_>) -> Option<Action> {
 /// `None` if the member cannot be the standby leader.
 fn rank(view: &View<'_>, name: &MemberName, end: Option<Position>) -> Option<Rank> {
     let restrictions = view.state.restrictions(name);
-    (!restrictions.is_fenced && !view.state.is_leaving(name)).then_some(Rank {
+    let is_able = !restrictions.is_fenced
+        && !view.state.is_leaving(name)
+        && view.state.site_may_follow_source(name);
+    is_able.then_some(Rank {
         has_data: end.is_some(),
         may_lead: restrictions.permit_leading(),
         position: end.unwrap_or_default(),

@@ -137,6 +137,11 @@ fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
     if (WalLine { end, history: data.history.clone() }).is_abandoned_by(&theirs) {
         return Some(CloneCause::AbandonedBySource);
     }
+    if pg.source == WalSource::External && pg.replay == Replay::RemovedAtSource {
+        // The error can be from before `restore_command` has found the segment.
+        let has_archive = view.state.settings.standby_cluster.as_ref()?.restore_command().is_some();
+        return (!has_archive).then_some(CloneCause::WalRemoved { from: pg.received });
+    }
     let leader = running_leader(view).filter(|_| pg.source == WalSource::Leader)?;
     match &pg.replay {
         Replay::Held => None,
