@@ -11,26 +11,41 @@ use crate::member::view::{PgView, Stopping, View};
 /// The terms of support that the next renewal offers: who the supporters are, and how many of them are needed. To change
 /// the terms, the leader first renews without any, and then with the new ones.
 pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
-    let (state, report) = (view.state, &view.support);
+    let state = view.state;
     // The guard enforces terms only while it has a deadline. In maintenance mode it has none, and it forgets all earlier
     // terms when it gets the next one, so the leader must not offer any.
     if !state.wants_support() || record.paused || must_end(view) || !helps(view, record) {
         return None;
     }
     let present = state.support_terms();
-    let supporters = state.possible_supporters().filter_map(|name| {
-        let incarnation = *report.answering.get(name).filter(|_| !is_stopping(view, name))?;
-        let is_named = present.is_some_and(|it| it.names(name, incarnation));
-        (is_named || report.steady.contains(name)).then(|| (name.clone(), incarnation))
-    });
-    let wanted =
-        Terms { supporters: supporters.collect(), withdrawals: state.withdrawals_needed() };
+    let wanted = wanted(view, present);
     let is_possible = match present {
         Some(present) => *present == wanted,
         // A guard that refuses the terms must not cost the lease.
         None => serves(view) && !view.has_offered_terms && view.agent.stopping == Stopping::No,
     };
     (is_possible && wanted.answers_needed() > 0).then_some(wanted)
+}
+
+/// A guard that has only just begun to answer is named if no early election is possible without it, and if the steady guards
+/// alone give the needed answers.
+fn wanted(view: &View<'_>, present: Option<&Terms>) -> Terms {
+    let answering = view
+        .state
+        .possible_supporters()
+        .filter(|name| !is_stopping(view, name))
+        .filter_map(|name| Some((name.clone(), *view.support.answering.get(name)?)));
+    let all =
+        Terms { supporters: answering.collect(), withdrawals: view.state.withdrawals_needed() };
+    let mut steady = all.clone();
+    steady.supporters.retain(|name, incarnation| {
+        view.support.steady.contains(name) || present.is_some_and(|it| it.names(name, *incarnation))
+    });
+    if steady.answers_needed() == 0 && steady.supporters.len() >= all.answers_needed() {
+        all
+    } else {
+        steady
+    }
 }
 
 /// Whether a suspension is near. If one member stops, the others may do so, too, and the shutdown of PostgreSQL needs time.
