@@ -1,4 +1,4 @@
-//! PostgreSQL alone. A script carries out the switchover with `psql` and `pg_ctl`, and checks nothing.
+//! PostgreSQL alone. A script changes the primary with `psql` and `pg_ctl`. It checks nothing, and knows of a failure at once.
 
 use std::fs;
 use std::io::Write;
@@ -61,7 +61,8 @@ impl ByHand {
 
 impl System for ByHand {
     const NAME: &str = "by hand";
-    const FAULTS: &[Fault] = &[Fault::Switchover];
+    const FAULTS: &[Fault] = &[Fault::Switchover, Fault::Crash, Fault::Silence];
+    const FAULTS_PER_CLUSTER: usize = 1;
 
     async fn start(net: &Net) -> Result<Self> {
         let it = Self(Cluster::in_network("compare-by-hand", Options::default(), net)?);
@@ -104,6 +105,10 @@ impl System for ByHand {
     async fn switch_over(&self, from: usize, to: usize) -> Result<()> {
         self.psql(from, &["CHECKPOINT"])?;
         self.pg_ctl(from, &["stop", "-m", "fast"])?;
+        self.fail_over(from, to)
+    }
+
+    fn fail_over(&self, from: usize, to: usize) -> Result<()> {
         self.pg_ctl(to, &["promote", "--no-wait"])?;
         let follow = format!("ALTER SYSTEM SET primary_conninfo = '{}'", self.conninfo(to));
         self.psql(3 - from - to, &[&follow, "SELECT pg_reload_conf()"]).map(drop)

@@ -1,44 +1,53 @@
 //! Howdah, with the settings of `howdah init`. One client uses the proxy of a standby, and the application uses `howdah proxy`.
 
+use std::any::Any;
+
 use anyhow::{Context, Result};
 use howdah_tests::checks::supported_leader;
 use howdah_tests::net::Net;
 use howdah_tests::process::tree_pids;
 use howdah_tests::separate_proxy::SeparateProxy;
-use howdah_tests::{Cluster, Options, Pgbouncer, pgbouncer};
+use howdah_tests::{Cluster, Options, Pgbouncer};
 
 use crate::client::Address;
-use crate::system::{Fault, Router, System};
+use crate::maintenance::Maintained;
+use crate::system::{Router, System};
 
-/// With `POOLED`, PgBouncer is between the client and the proxy.
-pub struct Howdah<const POOLED: bool> {
-    pgbouncer: Option<Pgbouncer>,
+pub struct Howdah {
     cluster: Cluster,
 }
 
-impl<const POOLED: bool> System for Howdah<POOLED> {
-    const NAME: &str = if POOLED { "Howdah behind PgBouncer" } else { "Howdah, default" };
-    const BUSY_NAME: Option<&str> = if POOLED { None } else { Some("Howdah, busy") };
-    const APPLICATION_NAME: Option<&str> = if POOLED { None } else { Some("Howdah, application") };
-    const FAULTS: &[Fault] = if POOLED { &[Fault::Switchover] } else { &Fault::ALL };
+impl Maintained for Howdah {
+    async fn start_pgbouncer(&self) -> Result<(Pgbouncer, Box<dyn Any>)> {
+        let (pgbouncer, proxy) =
+            Pgbouncer::with_proxy(&self.cluster, 0).await?.context("PgBouncer is not installed")?;
+        Ok((pgbouncer, Box::new(proxy)))
+    }
+
+    async fn restart_all(&self, _: usize) -> Result<()> {
+        self.cluster.howdah(&["restart", "--rolling", "--yes"]).map(drop)
+    }
+}
+
+impl System for Howdah {
+    const NAME: &str = "Howdah, default";
+    const BUSY_NAME: Option<&str> = Some("Howdah, busy");
+    const APPLICATION_NAME: Option<&str> = Some("Howdah, application");
 
     /// After two silent leaders, the third would get twice the time (rule F8).
     const FAULTS_PER_CLUSTER: usize = 4;
 
     async fn start(net: &Net) -> Result<Self> {
-        let mut cluster = Cluster::in_network("compare", Options::of_new_cluster(), net)?;
-        let mut pgbouncer = None;
-        if POOLED {
-            let options =
-                Options { extra: pgbouncer::member_config(&cluster), ..cluster.options.clone() };
-            let partners: Vec<String> =
-                cluster.members[1..].iter().map(|it| it.control()).collect();
-            cluster.members[0].configure(&partners, &options)?;
-            pgbouncer =
-                Some(Pgbouncer::start(&cluster, 0).await?.context("PgBouncer is not installed")?);
-        }
+        let mut options = Options::of_new_cluster();
+        // The table of steps needs the ends of the jobs.
+        options
+            .env
+            .entry("HOWDAH_LOG".into())
+            .or_default()
+            .push_str(",howdah_agent::control_loop=debug");
+        let mut cluster = Cluster::in_network("compare", options, net)?;
         cluster.start_all().await?;
-        Ok(Self { pgbouncer, cluster })
+        Ok(Self { cluster })
     }
 
     fn cluster(&self) -> &Cluster {
@@ -54,14 +63,10 @@ impl<const POOLED: bool> System for Howdah<POOLED> {
 
     fn addresses(&self, primary: usize) -> Vec<Address> {
         let standby = &self.cluster.members[(primary + 2) % 3];
-        let pooled = self.pgbouncer.as_ref().map(|it| ("127.0.0.1".to_owned(), it.port));
-        vec![pooled.unwrap_or((standby.host.clone(), standby.write_port))]
+        vec![(standby.host.clone(), standby.write_port)]
     }
 
     fn start_router(&self) -> Result<Option<Router>> {
-        if POOLED {
-            return Ok(None);
-        }
         let proxy = SeparateProxy::start(&self.cluster)?;
         let address = format!("127.0.0.1:{}", proxy.write_port);
         let dsn = self.cluster.howdah(&["dsn", "-U", "tester", "--proxy", &address])?;

@@ -10,8 +10,10 @@ mod by_hand;
 mod client;
 mod howdah;
 mod load;
+mod maintenance;
 mod patroni;
 mod report;
+mod steps;
 mod system;
 mod trial;
 
@@ -78,17 +80,30 @@ fn measure_variant<S: System>(name: &'static str, load: Load, runs: u32, results
     }
 }
 
+fn count_errors<S: maintenance::Maintained + 'static>(results: &mut Results) {
+    if is_selected("SYSTEMS", S::NAME) && is_selected("FAULTS", "maintenance") {
+        let errors = std::thread::spawn(maintenance::errors::<S>)
+            .join()
+            .unwrap_or_else(|it| resume_unwind(it));
+        results
+            .errors
+            .insert(S::NAME, errors.inspect_err(|why| eprintln!("{}: {why:#}", S::NAME)).ok());
+    }
+}
+
 fn main() -> Result<ExitCode> {
     if !is_started_by_cargo_bench() {
         return Ok(ExitCode::SUCCESS);
     }
     let (runs, mut results) = (u32::try_from(number_from_env("RUNS", 5)?)?, Results::default());
-    measure::<howdah::Howdah<false>>(runs, &mut results);
-    measure::<howdah::Howdah<true>>(runs, &mut results);
+    measure::<howdah::Howdah>(runs, &mut results);
     measure::<by_hand::ByHand>(runs, &mut results);
     measure::<patroni::Patroni<false>>(runs, &mut results);
     measure::<patroni::Patroni<true>>(runs, &mut results);
     measure::<auto_failover::AutoFailover>(runs, &mut results);
+    count_errors::<howdah::Howdah>(&mut results);
+    count_errors::<patroni::Patroni<false>>(&mut results);
+    results.print_steps();
     results.print();
     Ok(if results.check_limits() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,12 +1,14 @@
 //! Patroni with etcd, in quorum mode. The application uses HAProxy.
 
+use std::any::Any;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
-use howdah_tests::{Cluster, Haproxy, Options, wait_up_to};
+use howdah_tests::{Cluster, Haproxy, Options, Pgbouncer, wait_up_to};
 use serde_json::json;
 
+use crate::maintenance::Maintained;
 use crate::system::{LIMIT, Router, System, create_table};
 
 /// With `FASTEST`, it has the shortest timers that Patroni accepts.
@@ -81,5 +83,23 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
         self.patroni.nodes[server].kill();
         self.patroni.start_etcd(server)?;
         self.patroni.nodes[server].start_patroni()
+    }
+}
+
+impl Maintained for Patroni<false> {
+    async fn start_pgbouncer(&self) -> Result<(Pgbouncer, Box<dyn Any>)> {
+        let haproxy = Haproxy::start(&self.cluster, None)?.context("HAProxy is not installed")?;
+        let pgbouncer =
+            Pgbouncer::in_front_of(&self.cluster, 0, &format!("127.0.0.1:{}", haproxy.write))
+                .await?;
+        Ok((pgbouncer.context("PgBouncer is not installed")?, Box::new(haproxy)))
+    }
+
+    async fn restart_all(&self, primary: usize) -> Result<()> {
+        for standby in [1, 2].map(|nth| (primary + nth) % 3) {
+            self.patroni.nodes[standby].request("POST", "/restart", Some(&json!({}))).await?;
+            self.wait_until_healthy().await?;
+        }
+        self.switch_over(primary, (primary + 1) % 3).await
     }
 }

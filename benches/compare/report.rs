@@ -1,5 +1,6 @@
 //! Prints the results, and compares them with Howdah's limits.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_benches::limit;
@@ -8,6 +9,7 @@ use howdah_benches::limit::Limit;
 use crate::by_hand::ByHand;
 use crate::howdah::Howdah;
 use crate::patroni::Patroni;
+use crate::steps::STEPS;
 use crate::system::{Fault, System};
 use crate::trial::Outcome;
 
@@ -39,6 +41,8 @@ pub struct Results {
     outcomes: Vec<(&'static str, Outcome)>,
     /// The system of each run, and whether the run is complete.
     runs: Vec<(&'static str, bool)>,
+    /// The errors of clients during maintenance; `None` if the run has failed.
+    pub errors: BTreeMap<&'static str, Option<i64>>,
 }
 
 impl Results {
@@ -68,12 +72,40 @@ impl Results {
         &self,
         system: &str,
         fault: Fault,
-        time: fn(&Outcome) -> Option<Duration>,
+        time: impl Fn(&Outcome) -> Option<Duration>,
     ) -> Option<(Duration, Duration)> {
         let mut all: Vec<_> =
             self.of(system).filter(|it| it.fault == fault).filter_map(time).collect();
         all.sort_unstable();
         Some((*all.get(all.len() / 2)?, *all.last()?))
+    }
+
+    pub fn print_steps(&self) {
+        let columns: Vec<_> = ByHand::FAULTS
+            .iter()
+            .flat_map(|fault| [(Howdah::NAME, *fault), (ByHand::NAME, *fault)])
+            .collect();
+        let titles: Vec<_> =
+            columns.iter().map(|(system, fault)| format!("{}: {system}", fault.name())).collect();
+        println!(
+            "| median ms since the last commit | {} |\n|{}",
+            titles.join(" | "),
+            "---|".repeat(titles.len() + 1)
+        );
+        let row = |title: &str, time: &dyn Fn(&Outcome) -> Option<Duration>| {
+            let medians = columns.iter().map(|(system, fault)| self.times(system, *fault, time));
+            let cells: Vec<_> = medians
+                .map(|times| {
+                    times.map(|(median, _)| median.as_millis().to_string()).unwrap_or_default()
+                })
+                .collect();
+            println!("| {title} | {} |", cells.join(" | "));
+        };
+        for (nth, (title, _)) in STEPS.into_iter().enumerate() {
+            row(title, &|outcome| outcome.steps[nth]);
+        }
+        row("the next commit", &|outcome| Some(outcome.outage));
+        println!();
     }
 
     pub fn print(&self) {
@@ -94,6 +126,14 @@ impl Results {
                 self.of_application(system, fault).map(text).unwrap_or_default()
             });
         }
+        row("errors behind PgBouncer in a switchover and a rolling restart", &|system| {
+            self.errors
+                .get(system)
+                .copied()
+                .flatten()
+                .map(|count| count.to_string())
+                .unwrap_or_default()
+        });
         row("longest further pause", &|system| {
             let longest = self.of(system).map(|it| it.second_outage).max();
             format!("{:.2}", longest.unwrap_or_default().as_secs_f64())
@@ -110,10 +150,10 @@ impl Results {
 
     /// Prints the ratios, and returns whether all limits are met. A limit is skipped if one of its systems was not selected.
     pub fn check_limits(&self) -> bool {
-        let (howdah, pooled) = (Howdah::<false>::NAME, Howdah::<true>::NAME);
-        let busy = Howdah::<false>::BUSY_NAME.unwrap_or_default();
-        let application = Howdah::<false>::APPLICATION_NAME.unwrap_or_default();
-        let variants = [howdah, pooled, busy, application];
+        let howdah = Howdah::NAME;
+        let busy = Howdah::BUSY_NAME.unwrap_or_default();
+        let application = Howdah::APPLICATION_NAME.unwrap_or_default();
+        let variants = [howdah, busy, application];
         let own = || variants.iter().flat_map(|it| self.of(it));
         let mut all_are_met = true;
         for (fault, other, limit) in LIMITS {
@@ -150,8 +190,8 @@ impl Results {
         report("each run recovers".to_owned(), variants.iter().all(|it| self.failed_runs(it) == 0));
         let is_safe = |it: &Outcome| it.lost_writes == 0 && it.two_primaries.is_zero();
         report("no lost write, and never two primaries".to_owned(), own().all(is_safe));
-        if let Some(errors) = self.of(pooled).map(|it| it.errors).reduce(|sum, it| sum + it) {
-            report(format!("{errors} errors behind PgBouncer; none"), errors == 0);
+        if let Some(errors) = self.errors.get(howdah) {
+            report("no error behind PgBouncer".to_owned(), *errors == Some(0));
         }
         all_are_met
     }

@@ -92,6 +92,11 @@ pub trait System: Sized {
 
     async fn switch_over(&self, from: usize, to: usize) -> Result<()>;
 
+    /// Called directly after a failure. A system with an automatic failover needs no help.
+    fn fail_over(&self, _from: usize, _to: usize) -> Result<()> {
+        Ok(())
+    }
+
     fn postmaster(&self, server: usize) -> Result<i32>;
 
     /// All processes on the server's machine.

@@ -13,6 +13,7 @@ use nix::unistd::Pid;
 
 use crate::client::{Answer, Client, Work};
 use crate::load;
+use crate::steps::{self, Steps};
 use crate::system::{Fault, LIMIT, Router, System};
 
 /// An outage is over when writes have continued for this time.
@@ -34,7 +35,7 @@ pub struct Outcome {
     pub lost_writes: usize,
     /// For how long the old primary answered reads or local commits after the new one's first commit.
     pub two_primaries: Duration,
-    pub errors: i64,
+    pub steps: Steps,
 }
 
 /// What runs beside the clients that measure the outage.
@@ -171,7 +172,10 @@ async fn trial<S: System>(
         of_application,
         lost_writes: lost_writes(last_primary(system, &answers)?, &acknowledged)?,
         two_primaries: overlap.map(|(new, old)| old.received - new.received).unwrap_or_default(),
-        errors: writers.iter().map(Client::errors).sum(),
+        steps: gaps(&answers, began)
+            .pop()
+            .map(|outage| steps::of_outage(system.cluster(), outage))
+            .unwrap_or_default(),
     })
 }
 
@@ -205,6 +209,9 @@ async fn inject<S: System>(system: &S, net: &Net, primary: usize, fault: Fault) 
     for pid in victims {
         // A process can end together with its parent.
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+    }
+    if fault != Fault::Switchover {
+        system.fail_over(primary, (primary + 1) % 3)?;
     }
     Ok(began)
 }
