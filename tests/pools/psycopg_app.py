@@ -1,4 +1,4 @@
-"""The example for psycopg_pool in docs/applications.md."""
+"""The example for psycopg_pool in docs/drivers.md."""
 
 import sys
 import time

@@ -1,4 +1,4 @@
-"""The example for SQLAlchemy in docs/applications.md."""
+"""The example for SQLAlchemy in docs/drivers.md."""
 
 import sys
 import time

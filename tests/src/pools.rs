@@ -14,12 +14,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cluster::{Cluster, PASSWORD};
+use crate::cluster::{Cluster, PASSWORD, printed};
 use crate::process::KillOnDrop;
 
 /// The pools have five connections, so that some are idle.
 const WORKERS: usize = 3;
 const IDS_OF_ONE_APPLICATION: i64 = 1 << 32;
+const NODE_PATH: &str = "/var/tmp/howdah-drivers/usr/share/nodejs";
 const JARS: [&str; 4] = ["HikariCP", "postgresql", "slf4j-api", "slf4j-nop"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +28,10 @@ pub enum Pool {
     Psycopg,
     Sqlalchemy,
     Hikari,
+    Ruby,
+    Asyncpg,
+    Node,
+    Pgx,
 }
 
 impl Pool {
@@ -36,18 +41,28 @@ impl Pool {
             Self::Psycopg => "libpq",
             Self::Sqlalchemy => "sqlalchemy",
             Self::Hikari => "jdbc",
+            Self::Ruby => "ruby",
+            Self::Asyncpg => "asyncpg",
+            Self::Node => "node",
+            Self::Pgx => "pgx",
         }
     }
 
     pub fn are_installed() -> bool {
-        python().exists() && JARS.iter().all(|name| Path::new(&jar(name)).exists())
+        python().exists()
+            && Path::new(NODE_PATH).exists()
+            && JARS.iter().all(|name| Path::new(&jar(name)).exists())
     }
 
-    fn command(self) -> Command {
+    fn command(self) -> Result<Command> {
         let (mut command, file) = match self {
             Self::Psycopg => (Command::new(python()), "psycopg_app.py"),
             Self::Sqlalchemy => (Command::new(python()), "sqlalchemy_app.py"),
             Self::Hikari => (Command::new("java"), "HikariApp.java"),
+            Self::Ruby => (Command::new("ruby"), "ruby_app.rb"),
+            Self::Asyncpg => (Command::new(python()), "asyncpg_app.py"),
+            Self::Node => (Command::new("node"), "node_app.js"),
+            Self::Pgx => return build_go_program().map(Command::new),
         };
         if self == Self::Hikari {
             command.args([
@@ -58,9 +73,21 @@ impl Pool {
             ]);
         }
         command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("pools").join(file));
-        command.env("PYTHONDONTWRITEBYTECODE", "1");
-        command
+        command.env("PYTHONDONTWRITEBYTECODE", "1").env("NODE_PATH", NODE_PATH);
+        Ok(command)
     }
+}
+
+/// Uses Debian's sources of the libraries, and downloads nothing.
+fn build_go_program() -> Result<PathBuf> {
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let (target, mut go) = (tests.join("../target/pools"), Command::new("go"));
+    go.envs([("GO111MODULE", "off"), ("CGO_ENABLED", "0"), ("GOPATH", "/usr/share/gocode")])
+        .env("GOCACHE", target.join("go"));
+    printed(
+        go.args(["build", "-o"]).arg(target.join("pgx_app")).arg(tests.join("pools/pgx_app.go")),
+    )?;
+    Ok(target.join("pgx_app"))
 }
 
 fn python() -> PathBuf {
@@ -90,7 +117,7 @@ impl Application {
         static STARTED: AtomicI64 = AtomicI64::new(1);
         let number = STARTED.fetch_add(1, Ordering::Relaxed);
         let log = cluster.test_env.dir.join(format!("{}-{number}.log", pool.format()));
-        let mut command = pool.command();
+        let mut command = pool.command()?;
         command.args([dsn, &WORKERS.to_string(), &(number * IDS_OF_ONE_APPLICATION).to_string()]);
         command.arg(pause.as_millis().to_string()).env("PGPASSWORD", PASSWORD);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(File::create(&log)?);

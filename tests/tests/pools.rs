@@ -139,14 +139,22 @@ impl Pools {
             (Setup::MemberProxies, &["--proxy", &of_members]),
             (Setup::Direct, &[]),
         ] {
-            for pool in [Pool::Psycopg, Pool::Sqlalchemy, Pool::Hikari] {
-                let json =
-                    dsn(cluster, &[route, &["--format", pool.format(), "-o", "json"]].concat())?;
+            use Pool::{Asyncpg, Hikari, Node, Pgx, Psycopg, Ruby, Sqlalchemy};
+            for pool in [Pgx, Psycopg, Sqlalchemy, Hikari, Ruby, Asyncpg, Node] {
+                let answer =
+                    dsn(cluster, &[route, &["--format", pool.format(), "-o", "json"]].concat());
+                if pool == Node && setup != Setup::LocalProxy {
+                    ensure!(answer.is_err_and(|why| format!("{why:#}").contains("only one host")));
+                    continue;
+                }
+                let json = answer?;
+                ensure!(json.contains("sslmode=verify-"), "{json}");
                 let printed: serde_json::Value = serde_json::from_str(&json)?;
                 let has_warning =
                     printed["warning"].as_str().is_some_and(|it| it.contains("howdah proxy"));
                 ensure!(
-                    has_warning == (pool == Pool::Hikari && setup != Setup::LocalProxy),
+                    has_warning
+                        == ([Hikari, Asyncpg, Pgx].contains(&pool) && setup != Setup::LocalProxy),
                     "{json}"
                 );
                 if !has_warning {

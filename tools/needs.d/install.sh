@@ -122,6 +122,12 @@ unpack_pgbackrest() {
   chmod 0755 "$home/pgbackrest"
 }
 
+# unpack_node_pg DIRECTORY MIRROR: the package cannot be installed beside other builds of Node.js than Debian's.
+unpack_node_pg() {
+  enter_suites "$2" trixie
+  unpack "$1" node-{pg,split2,xtend}
+}
+
 # unpack_postgresql DIRECTORY MAJOR MIRROR SUITE...: a version that conda-forge lacks, with its own libraries. The programs find
 # each other and their files by their real paths, so a script cannot start them with another loader.
 unpack_postgresql() {

@@ -27,6 +27,7 @@ const SUBJECT: &str = "howdah CA of ";
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Default lifetime of an issued certificate.
 pub const LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
+const LOCAL_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
 /// Certificates are backdated by this much, because the members' clocks can differ.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
@@ -220,6 +221,12 @@ impl CertificateAuthority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if identity.role == Role::Member {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            // Some drivers always compare the name, also through a proxy on their own machine.
+            for name in
+                LOCAL_NAMES.into_iter().filter(|name| !hosts.iter().any(|host| host == name))
+            {
+                params.subject_alt_names.push(alternative_name(name)?);
+            }
         }
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer)?.pem())

@@ -92,11 +92,12 @@ fn examples_for_applications_are_parts_of_the_tested_programs() {
         .filter(|path| path.starts_with("tests/pools/"))
         .map(|path| read(path))
         .collect::<String>();
-    let page = read("docs/applications.md");
-    let blocks =
-        page.split("```").filter_map(|it| it.strip_prefix("python").or(it.strip_prefix("java")));
+    let page = read("docs/drivers.md");
+    let blocks = page.split("```").filter_map(|it| {
+        ["python", "java", "ruby", "js", "go"].iter().find_map(|name| it.strip_prefix(name))
+    });
     let found: Vec<bool> = blocks.map(|block| words(&programs).contains(&words(block))).collect();
-    assert_eq!(found, [true; 3]);
+    assert_eq!(found, [true; 7]);
 }
 
 /// A path can be given from any of the folders above it, such as `rest/mod.rs`.

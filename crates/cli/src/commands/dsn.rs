@@ -30,6 +30,9 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let mut target = target(global, &status, &args.target)?;
     target.limits_sending = !args.bulk_load;
+    if let Some(why) = advice::refusal(args.format, &target) {
+        return Err(Failure::Refused(why));
+    }
     let (dsn, warning) = (dsn::render(args.format, &target), advice::warning(args.format, &target));
     // A proxy with `raft.password` has no file with the CA.
     let lacks_ca =

@@ -143,7 +143,15 @@ pub fn host_and_port(address: &str) -> (String, String) {
 pub fn render(format: DsnFormat, target: &Target) -> String {
     match format {
         DsnFormat::Libpq => libpq(target),
-        DsnFormat::Uri => uri(target),
+        DsnFormat::Ruby => ruby(target),
+        DsnFormat::Uri => uri(
+            target,
+            &encoded(&target.dbname),
+            &format!("&connect_timeout={}", target.connect_s()),
+        ),
+        // It would pass `connect_timeout` to the server, which rejects it.
+        DsnFormat::Asyncpg => uri(target, &encoded(&target.dbname), ""),
+        DsnFormat::Node => node(target),
         DsnFormat::Sqlalchemy => sqlalchemy(target),
         DsnFormat::Jdbc => jdbc(target),
         DsnFormat::Npgsql => npgsql(target),
@@ -203,7 +211,23 @@ fn with_port((host, port): &(String, String)) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
-fn uri(target: &Target) -> String {
+/// Before version 1.6, this driver gives up all hosts at `connect_timeout`. It tries the next host only if TCP gives up first.
+fn ruby(target: &Target) -> String {
+    let connect_s = target.limits.user_timeout_ms().div_ceil(1000) + 1;
+    libpq(&Target { limits: Limits { connect_s, ..target.limits }, ..target.clone() })
+}
+
+fn node(target: &Target) -> String {
+    // The driver does not decode these characters in the path.
+    let in_path =
+        |c: char| if ";/:@&=+$,".contains(c) { c.to_string() } else { encoded(&c.to_string()) };
+    // Without this parameter, and in old versions, it takes `verify-ca` for `verify-full`.
+    uri(target, &target.dbname.chars().map(in_path).collect::<String>(), "&uselibpqcompat=true")
+}
+
+/// `parameters` are those for one driver, each after an ampersand. Drivers without libpq would pass its keep-alive parameters to
+/// the server, which rejects them.
+fn uri(target: &Target, path: &str, parameters: &str) -> String {
     // In a URI, the `%` before the zone of an IPv6 address must be encoded.
     let hosts: Vec<String> =
         target.hosts.iter().map(|host| with_port(host).replace('%', "%25")).collect();
@@ -211,14 +235,12 @@ fn uri(target: &Target) -> String {
         "" => String::new(),
         name => format!("{}@", encoded(name)),
     };
-    let mut text = format!("postgresql://{user}{}/{}", hosts.join(","), encoded(&target.dbname));
-    // Drivers without libpq would pass its keep-alive parameters to the server, which rejects them.
-    text += &format!("?connect_timeout={}", target.connect_s());
+    let mut text = parameters.to_owned();
     if let Some(attrs) = session_attrs(target.role) {
         text += &format!("&target_session_attrs={attrs}");
     }
     text.extend(target.verification.iter().map(Verification::uri_parameters));
-    text
+    format!("postgresql://{user}{}/{path}{}", hosts.join(","), text.replacen('&', "?", 1))
 }
 
 fn jdbc(target: &Target) -> String {

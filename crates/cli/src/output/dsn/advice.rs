@@ -6,11 +6,24 @@ use crate::args::DsnFormat;
 const REMEDY: &str = "run `howdah proxy` on the application's machine, and use the string of \
                       `howdah dsn --proxy 127.0.0.1:5000`; see docs/applications.md";
 
+/// Set if the driver cannot use the string at all.
+pub fn refusal(format: DsnFormat, target: &Target) -> Option<String> {
+    match format {
+ DsnFormat::Node if target.hosts.len() > 1 => Some(format!("node-postgres accepts only one host; {REMEDY}")),
+ DsnFormat::Node if target.dbname.contains(['?', '#']) => Some("node-postgres cannot read this name from a string; pass --dbname '', and set PGDATABASE".to_owned()),
+ _ => None,
+}
+}
+
 /// Set if the driver cannot leave a failed machine within seconds.
 pub fn warning(format: DsnFormat, target: &Target) -> Option<String> {
     let (driver, limit) = match format {
         _ if target.route == Route::LocalProxy => return None,
         DsnFormat::Libpq | DsnFormat::Sqlalchemy => return None,
+        DsnFormat::Ruby if target.limits_sending => return None,
+        DsnFormat::Ruby => ("with --bulk-load, Ruby's driver", "15 minutes or more"),
+        DsnFormat::Asyncpg => ("asyncpg", "15 minutes or more"),
+        DsnFormat::Node => ("node-postgres", "15 minutes or more"),
         DsnFormat::Uri => (
             "a URI has no limits for TCP, which not all drivers accept, so it",
             "15 minutes or more",
