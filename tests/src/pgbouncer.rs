@@ -1,4 +1,4 @@
-//! PgBouncer in front of a member's proxy, with the output of `howdah pgbouncer config`.
+//! PgBouncer in front of a proxy, with the output of `howdah pgbouncer config`.
 
 use std::fs;
 use std::os::unix::process::CommandExt;
@@ -8,11 +8,12 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cluster::{Cluster, PASSWORD};
 use crate::process::KillOnDrop;
+use crate::separate_proxy::SeparateProxy;
 use crate::test_env::{skip, wait_for};
 
 /// A running PgBouncer. It ends when the value is dropped.
 pub struct Pgbouncer {
-    _child: KillOnDrop,
+    pub child: KillOnDrop,
     pub port: u16,
 }
 
@@ -30,17 +31,45 @@ impl Pgbouncer {
     /// Starts PgBouncer for the read-write port of this member. If PgBouncer is not installed, calls [`skip`] and
     /// returns `None`.
     pub async fn start(cluster: &Cluster, index: usize) -> Result<Option<Self>> {
+        let member = &cluster.members[index];
+        Self::in_front_of(cluster, 0, &format!("{}:{}", member.host, member.write_port)).await
+    }
+
+    /// Starts `howdah proxy --pgbouncer`, and its PgBouncer. The numbers 0 and 1 have different ports.
+    pub async fn with_proxy(
+        cluster: &Cluster,
+        number: u16,
+    ) -> Result<Option<(Self, SeparateProxy)>> {
+        let proxy = Self::start_proxy(cluster, number)?;
+        Ok(Self::in_front_of(cluster, number, &format!("127.0.0.1:{}", proxy.write_port))
+            .await?
+            .zip(Some(proxy)))
+    }
+
+    pub fn start_proxy(cluster: &Cluster, number: u16) -> Result<SeparateProxy> {
+        SeparateProxy::with_options(
+            cluster,
+            number,
+            &["--pgbouncer", &format!("127.0.0.1:{}", port(cluster) - number)],
+        )
+    }
+
+    /// Like [`Self::start`], for any HOST:PORT.
+    pub async fn in_front_of(
+        cluster: &Cluster,
+        number: u16,
+        address: &str,
+    ) -> Result<Option<Self>> {
         const PROGRAM: &str = "/usr/sbin/pgbouncer";
         if !std::path::Path::new(PROGRAM).exists() {
             return skip("pgbouncer is not installed; run `tools/needs pgbouncer`").map(|()| None);
         }
-        let (dir, member) = (&cluster.test_env.dir, &cluster.members[index]);
-        let port = port(cluster);
+        let (dir, port) = (&cluster.test_env.dir, port(cluster) - number);
         let users = dir.join("userlist.txt");
-        fs::write(&users, format!("\"tester\" \"{PASSWORD}\"\n"))?;
+        fs::write(&users, format!("\"tester\" \"{PASSWORD}\"\n\"pgbouncer\" \"{PASSWORD}\"\n"))?;
         let printed = Command::new(&cluster.test_env.howdah)
             .args(["pgbouncer", "config", "--door"])
-            .arg(format!("{}:{}", member.host, member.write_port))
+            .arg(address)
             .args(["--listen", &format!("127.0.0.1:{port}"), "--socket-dir"])
             .arg(dir)
             .arg("--auth-file")
@@ -51,12 +80,12 @@ impl Pgbouncer {
         fs::write(&file, &printed.stdout)?;
         let mut command = Command::new(PROGRAM);
         command.arg(&file).stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(fs::File::create(dir.join("pgbouncer.log"))?);
+        command.stderr(fs::File::create(dir.join(format!("pgbouncer-{number}.log")))?);
         if let Some((uid, gid)) = cluster.test_env.user {
             command.gid(gid).uid(uid);
         }
         let child = command.spawn().context("start pgbouncer")?;
-        let bouncer = Self { _child: KillOnDrop(child), port };
+        let bouncer = Self { child: KillOnDrop(child), port };
         wait_for("PgBouncer accepts connections", || async {
             Ok(std::net::TcpStream::connect(("127.0.0.1", port)).map(drop)?)
         })

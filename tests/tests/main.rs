@@ -22,6 +22,7 @@ mod monitoring;
 mod operator;
 mod ordinary;
 mod partition;
+mod paused_pools;
 mod pools;
 mod power;
 mod programs;

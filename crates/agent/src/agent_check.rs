@@ -110,7 +110,7 @@ fn status(topology: &Topology, me: &MemberName, replica: bool) -> Status {
             Status::Down(format!("{} is the leader", leader.name))
         }
         Some(leader) if leader.handing_over => {
-            Status::NoNewSessions("switchover in progress".to_owned())
+            Status::NoNewSessions("switchover or restart in progress".to_owned())
         }
         Some(leader) if !leader.open => Status::Down(leader.why_not.to_string()),
         Some(_) => Status::Up,
@@ -146,7 +146,10 @@ mod tests {
         assert_eq!(respond(&topology, "n2", true), "up ready\n");
         topology.leader.as_mut().unwrap().handing_over = true;
         topology.members[1].read_exclusion = Some(ReadExclusion::Behind);
-        assert_eq!(respond(&topology, "n1", false), "up drain #switchover in progress\n");
+        assert_eq!(
+            respond(&topology, "n1", false),
+            "up drain #switchover or restart in progress\n"
+        );
         assert_eq!(respond(&topology, "n2", true), "up drain #is too far behind\n");
         topology.leader = None;
         assert_eq!(respond(&topology, "n1", false), "down #an election is open for epoch 2\n");
@@ -158,7 +161,7 @@ mod tests {
     fn a_request_for_a_weight_never_changes_the_administrative_state() {
         for (busy, primary, replica) in [
             (false, "up 100%\n", "up 100%\n"),
-            (true, "up 0% #switchover in progress\n", "up 0% #is too far behind\n"),
+            (true, "up 0% #switchover or restart in progress\n", "up 0% #is too far behind\n"),
         ] {
             let leader =
                 Leader { name: "n1".into(), open: true, handing_over: busy, ..Leader::default() };

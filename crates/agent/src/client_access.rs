@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_api::pgbouncer::{Controller, PgBouncer, PgBouncers};
 use howdah_config::Config;
 use howdah_proxy::Proxy;
 use howdah_proxy::route::Topology;
@@ -13,7 +14,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::context::Context;
-use crate::pgbouncer::PgBouncers;
 use crate::{agent_check, proxy_access, proxy_control, vip};
 
 pub struct ClientAccess {
@@ -46,7 +46,10 @@ impl ClientAccess {
     /// Starts the tasks that serve the ports, PgBouncer and the virtual address.
     pub fn begin(&self, context: &Arc<Context>) {
         let (node, tasks) = (&context.node, &context.node.tasks);
-        let pgbouncers = PgBouncers::start(&node.config.pgbouncer, tasks);
+        let pgbouncers =
+            PgBouncers::start(&node.config.pgbouncer, Controller::Agent, |pgbouncer| {
+                tasks.spawn(&format!("PgBouncer {}", pgbouncer.address), pgbouncer, PgBouncer::run);
+            });
         let agent_check = self.agent_check.clone();
         let has_vip = node.config.vip.is_some();
         if self.proxy.is_none() && pgbouncers.is_none() && agent_check.is_none() && !has_vip {

@@ -6,7 +6,7 @@
 //! transfer, the target leads, or the previous leader reclaims the lease.
 
 use howdah_core::member::host::Answer;
-use howdah_core::status::{ClusterView, MemberStatus};
+use howdah_core::status::{ClusterView, MemberState, MemberStatus};
 use howdah_core::{Ballot, Epoch, MemberName, Position};
 use howdah_postgres::actions::{end_sessions, stop};
 use howdah_postgres::control::{ClusterControlState, ControlData};
@@ -53,8 +53,9 @@ pub async fn run(
     Ok(Answer::HandedOver { end: end.lsn, ballot })
 }
 
-/// Makes the proxies hold new connections until the job ends, and waits for those of all reachable members. The time is
-/// limited, because a PgBouncer pauses only when its clients' transactions have ended, and one of them may never end.
+/// Makes the proxies hold new connections until the job ends, and waits for those of all reachable members, and for
+/// separate ones with a PgBouncer. The time is limited, because a PgBouncer pauses only when its clients' transactions
+/// have ended, and one of them may never end.
 pub async fn hold_connections(context: &Context, epoch: Epoch) {
     context.node.statuses.update_proxy(|report| report.handing_over = true);
     // A member without an epoch never reports that it holds connections.
@@ -67,8 +68,26 @@ pub async fn hold_connections(context: &Context, epoch: Epoch) {
             .all(holds)
             .then_some(())
     };
-    if context.node.wait_until(context.node.timings().proxies_hold, all_hold).await.is_none() {
-        tracing::info!("stopping PostgreSQL although not all proxies hold new connections");
+    let (node, limit) = (&context.node, context.node.timings().proxies_hold);
+    let (members, separate) = tokio::join!(
+        node.wait_until(limit, all_hold),
+        node.statuses.pausing_proxies.until_paused(epoch, limit)
+    );
+    if members.is_none() || separate.is_some() {
+        let proxy = separate.and_then(|call| call.from).map(tracing::field::display);
+        tracing::info!(proxy, "stopping PostgreSQL although not all proxies hold new connections");
+    }
+}
+
+/// A requested restart of the primary holds connections, too. Other stops do not wait.
+pub async fn hold_for_restart(context: &Context) {
+    let (own, state) = (context.node.statuses.own(), context.node.state());
+    if own.state == MemberState::Restarting
+        && !own.in_recovery
+        && let Some(record) =
+            state.followable().filter(|record| record.holder == context.node.me && !record.evicted)
+    {
+        hold_connections(context, record.epoch).await;
     }
 }
 

@@ -24,7 +24,6 @@ mod member_addresses;
 mod member_record;
 mod orphans;
 mod passwords;
-mod pgbouncer;
 mod program;
 mod provision;
 mod proxy_access;

@@ -10,13 +10,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_api::pgbouncer::PgBouncers;
 use howdah_api::topology::{self, RecordTimes, old_sessions_limit};
 use howdah_node::{NodeHandle, clock};
 use howdah_proxy::Proxy;
 use howdah_proxy::route::Topology;
 use tokio::sync::watch;
-
-use crate::pgbouncer::{PauseRequest, PgBouncers};
 
 /// How long a switchover waits for clients that are logging in to the old primary. A client that
 /// needs longer, for example because its user types the password, has to connect again.
@@ -56,7 +55,7 @@ pub async fn run(
             }
         }
         if let Some(pgbouncers) = &pgbouncers {
-            pgbouncers.request(pause_request(&topology));
+            pgbouncers.follow(&topology);
         }
         let handing_over = topology.leader.as_ref().is_some_and(|leader| leader.handing_over);
         handing_over_since = handing_over.then(|| handing_over_since.unwrap_or(now));
@@ -85,7 +84,7 @@ pub async fn run(
             () = changes.next() => {}
             _ = lease.changed() => {}
             () = proxy_changed(&mut old_sessions_ended) => {}
-            () = pgbouncers_changed(&mut pgbouncers) => {}
+            () = PgBouncers::changed(&mut pgbouncers) => {}
             () = tokio::time::sleep(interval) => {}
         }
     }
@@ -96,24 +95,6 @@ async fn proxy_changed(old_sessions_ended: &mut Option<watch::Receiver<u64>>) {
         // The sender exists as long as the proxy.
         Some(old_sessions_ended) => drop(old_sessions_ended.changed().await),
         None => std::future::pending().await,
-    }
-}
-
-async fn pgbouncers_changed(pgbouncers: &mut Option<PgBouncers>) {
-    match pgbouncers {
-        Some(pgbouncers) => pgbouncers.changed().await,
-        None => std::future::pending().await,
-    }
-}
-
-/// What the PgBouncers have to do.
-fn pause_request(topology: &Topology) -> PauseRequest {
-    match &topology.leader {
-        Some(leader) if leader.handing_over => PauseRequest::Pause(leader.epoch),
-        Some(leader) if leader.open && leader.members_with_old_sessions.is_empty() => {
-            PauseRequest::Serve(leader.epoch)
-        }
-        _ => PauseRequest::Unchanged,
     }
 }
 

@@ -12,6 +12,7 @@ pub mod metrics;
 mod notifications;
 mod operations;
 mod peer_service;
+pub mod pgbouncer;
 mod queries;
 pub mod rest;
 mod runner;

@@ -8,8 +8,8 @@ use howdah_pki::{Container, Paths};
 use crate::reader::Section;
 use crate::value::Node;
 use crate::{
-    ConfigError, HostPort, LogConfig, ProxyConfig, Secret, Sources, Warning, hooks, log, password,
-    proxy, rest, sections, shared, tls,
+    ConfigError, HostPort, LogConfig, PgbouncerConfig, ProxyConfig, Secret, Sources, Warning,
+    hooks, log, password, pgbouncer, proxy, rest, sections, shared, tls,
 };
 use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
 
@@ -24,6 +24,8 @@ pub struct SeparateProxyConfig {
     pub tls: Option<Paths>,
     pub log: LogConfig,
     pub proxy: ProxyConfig,
+    /// Its address is that of `--pgbouncer`. Those in a member's file belong to that member.
+    pub pgbouncer: Option<PgbouncerConfig>,
     pub rest_listen: SocketAddr,
     /// Other machines may see the web page.
     pub has_public_page: bool,
@@ -44,10 +46,35 @@ impl SeparateProxyConfig {
     /// # Errors
     /// `ConfigError` with all errors if the configuration is invalid.
     pub fn from_sources(sources: Sources) -> Result<(Self, Vec<Warning>), ConfigError> {
+        Self::with_pgbouncer(sources, None)
+    }
+
+    /// With an address, the section `pgbouncer` is read, too.
+    ///
+    /// # Errors
+    /// `ConfigError` with all errors if the configuration is invalid.
+    pub fn with_pgbouncer(
+        sources: Sources,
+        address: Option<&str>,
+    ) -> Result<(Self, Vec<Warning>), ConfigError> {
         let sources = Sources { is_for_proxy: true, ..sources };
         let report = sources.report();
         let root = sources.complete_tree(None, &report)?;
-        let config = read(&Section::root(&report, &root), superuser(&root));
+        let top = Section::root(&report, &root);
+        let mut config = read(&top, superuser(&root));
+        if let Some(address) = address {
+            if !top.section("proxy").has("read_write") {
+                top.error(
+                    "proxy",
+                    "has no read-write port for PgBouncer",
+                    "set `proxy.read_write`, or omit --pgbouncer",
+                );
+            }
+            config.pgbouncer = Some(PgbouncerConfig {
+                addresses: vec![address.to_owned()],
+                ..pgbouncer::read(&top)
+            });
+        }
         Ok((config, report.into_warnings()?))
     }
 }
@@ -86,6 +113,7 @@ fn read(top: &Section<'_>, superuser: (String, Option<Secret>)) -> SeparateProxy
         tls: tls::read(top, "".as_ref()).0.filter(|_| has_files),
         log: log::read(top),
         proxy: proxy::read(top),
+        pgbouncer: None,
         rest_listen: rest::listen(
             &top.section("restapi"),
             (Ipv4Addr::LOCALHOST, rest::PORT).into(),

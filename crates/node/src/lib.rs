@@ -7,6 +7,7 @@ mod handle;
 mod journal;
 mod local_commands;
 mod observations;
+pub mod pausing_proxies;
 mod peers;
 mod problems;
 mod procedures;

@@ -26,6 +26,7 @@ pub struct OwnLease {
 
 #[derive(Debug, Default)]
 pub struct StatusStore {
+    pub pausing_proxies: crate::pausing_proxies::PausingProxies,
     own: watch::Sender<Arc<MemberStatus>>,
     is_silent: watch::Sender<bool>,
     lease: watch::Sender<OwnLease>,

@@ -55,7 +55,9 @@ pub fn has_slot_sync(major: u32) -> bool {
 }
 
 /// A logical slot can be created and used on a standby.
-pub fn decodes_on_standby(major: u32) -> bool { major >= 16 }
+pub fn decodes_on_standby(major: u32) -> bool {
+    major >= 16
+}
 
 /// Whether `transaction_timeout` and `event_triggers` exist.
 pub fn has_login_triggers(major: u32) -> bool {

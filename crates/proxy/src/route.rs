@@ -41,7 +41,7 @@ pub struct Leader {
     pub open: bool,
     /// Why it does not admit clients; otherwise empty.
     pub why_not: String,
-    /// Whether it is about to hand over.
+    /// Whether it is about to hand over, or to restart PostgreSQL.
     pub handing_over: bool,
     /// After a switchover: members whose proxies still have sessions with the previous primary.
     pub members_with_old_sessions: Vec<MemberName>,
@@ -190,7 +190,7 @@ fn write(topology: &Topology) -> Write {
     };
     let name = &leader.name;
     if leader.handing_over {
-        return Write::Wait(format!("{name} is handing over"));
+        return Write::Wait(format!("{name} is handing over or restarting"));
     }
     if !leader.open {
         return Write::Wait(leader.why_not.clone());
@@ -279,7 +279,10 @@ mod tests {
         fn leader(topology: &mut Topology) -> &mut Leader {
             topology.leader.as_mut().unwrap()
         }
-        assert_eq!(waits(&|topology| leader(topology).handing_over = true), "n1 is handing over");
+        assert_eq!(
+            waits(&|topology| leader(topology).handing_over = true),
+            "n1 is handing over or restarting"
+        );
         assert_eq!(
             waits(&|topology| leader(topology).members_with_old_sessions = vec!["n3".into()]),
             "n3 still has sessions with the previous primary"

@@ -66,8 +66,10 @@ impl Bucket {
             .stderr(File::create(dir.join("weed.log"))?)
             .spawn()
             .context(WEED)?;
-        let bucket =
-            Self { _server: KillOnDrop(server), url: format!("http://127.0.0.1:{}/locked", port - 1) };
+        let bucket = Self {
+            _server: KillOnDrop(server),
+            url: format!("http://127.0.0.1:{}/locked", port - 1),
+        };
         wait_for("the bucket", || async {
             bucket.call("", &["-XPUT", "-Hx-amz-bucket-object-lock-enabled: true"])
         })
@@ -127,7 +129,7 @@ fn configure(cluster: &mut Cluster, lines: &[String]) -> Result<()> {
 async fn a_deleted_archive_is_restored_from_its_versions() -> Result<()> {
     let mut old = Cluster::new("locked", options(1))?;
     let (bucket, mut lines) = (Bucket::start(&old).await?, S3::lines(&old)?.to_vec());
-"destination_path: s3://locked/backups".clone_into(&mut lines[0]);
+    "destination_path: s3://locked/backups".clone_into(&mut lines[0]);
     configure(&mut old, &lines)?;
     old.start_all().await?;
     let archive = backed_up(&old).await?["archive"].as_str().unwrap_or_default().to_owned();

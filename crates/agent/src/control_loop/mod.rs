@@ -197,7 +197,9 @@ impl ControlLoop {
         }
         events.push(self.peer_reports());
         let now = clock::boot();
+        let mut has_job_ended = false;
         for effect in self.member.step(events, now) {
+            has_job_ended |= matches!(effect, Effect::Abort(_) | Effect::JobEnded { .. });
             self.carry_out(effect);
         }
         self.context.postgres.probes.set_probe_often(self.member.is_awaited());
@@ -206,6 +208,10 @@ impl ControlLoop {
         self.report_problems();
         let state = self.applied.borrow().state.clone();
         self.publish(&state);
+        // The proxies must first learn that the server has stopped. Otherwise, they would resume PgBouncer too early.
+        if has_job_ended {
+            self.context.node.statuses.update_proxy(|report| report.handing_over = false);
+        }
         self.update_metrics(&state);
         if self.is_to_be_replaced && self.may_be_replaced(&state) {
             self.end.get_or_insert(End::Replaced);
@@ -229,14 +235,14 @@ impl ControlLoop {
                 if let Some(request) = self.requests.remove(&task) {
                     request.abort();
                 }
-                self.end_progress();
+                self.context.postgres.data.set_progress(0, 0);
             }
             Effect::WalLost { end, floor } => tracing::error!(
                 %end, %floor,
                 "the disk has lost WAL that was flushed; the data gets a new id"
             ),
             Effect::JobEnded { job, result } => {
-                self.end_progress();
+                self.context.postgres.data.set_progress(0, 0);
                 if matches!(job, Job::Rewind | Job::Clone) && result.is_ok() {
                     self.record_job();
                 }
@@ -256,13 +262,6 @@ impl ControlLoop {
                 self.end = Some(End::Foreign);
             }
         }
-    }
-
-    /// Reports that no job is running: no proxy holds new connections for a switchover, and the progress
-    /// of the last copy is hidden.
-    fn end_progress(&self) {
-        self.context.postgres.data.set_progress(0, 0);
-        self.context.node.statuses.update_proxy(|report| report.handing_over = false);
     }
 
     /// Returns the event in the form that the state machine requires. An event that does not

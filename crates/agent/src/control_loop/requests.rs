@@ -79,7 +79,7 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
             return Err(RequestError::Unknown("the guard does not answer".into()));
         }
         Request::FindServer => return Ok(Answer::Server(postgres.server.find_postmaster().await?)),
-        Request::ShutDown { is_urgent } => return stop::shut_down(postgres, is_urgent).await,
+        Request::ShutDown { is_urgent } => return shut_down(context, is_urgent).await,
         Request::Checkpoint => return checkpoint::complete(postgres).await,
         Request::UnblockReplay => return end_sessions::unblock_replay(postgres).await,
         Request::Kill => postgres.server.kill().await?,
@@ -130,6 +130,11 @@ async fn run(context: &Context, request: Request) -> Result<Answer, RequestError
         Request::RemoveOldData => copy::remove_old_data(postgres).await?,
     }
     Ok(Answer::Done)
+}
+
+async fn shut_down(context: &Context, is_urgent: bool) -> Result<Answer, RequestError> {
+    hand_over::hold_for_restart(context).await;
+    stop::shut_down(&context.postgres, is_urgent).await
 }
 
 async fn find_end(context: &Context) -> Result<Answer, RequestError> {

@@ -113,7 +113,9 @@ impl Control for ControlService {
     }
 
     async fn routes(&self, request: Request<RoutesRequest>) -> Answer<RoutesResponse> {
-        Ok(Response::new(queries::routes::answer(&self.0, request.into_inner()).await))
+        let from =
+            request.extensions().get::<howdah_rpc::access::Caller>().and_then(|caller| caller.from);
+        Ok(Response::new(queries::routes::answer(&self.0, request.into_inner(), from).await))
     }
 
     async fn history(&self, _: Request<HistoryRequest>) -> Answer<HistoryResponse> {

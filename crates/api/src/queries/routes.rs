@@ -1,11 +1,13 @@
 //! The method `Routes`, from which `howdah proxy` learns the topology.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use howdah_config::ProxyConfig;
 use howdah_core::status::ClusterView;
 use howdah_core::{BootInstant, Epoch};
+use howdah_node::pausing_proxies::ProxyCall;
 use howdah_node::{NodeHandle, OwnLease, clock};
 use howdah_proxy::route::{Backend, Leader, ReadExclusion};
 use howdah_rpc::control::{HeldLease, RouteServer, RoutesRequest, RoutesResponse};
@@ -24,9 +26,19 @@ const EXCLUSIONS: [(Option<ReadExclusion>, &str); 6] = [
     (Some(ReadExclusion::Tagged), "tagged"),
 ];
 
-pub(crate) async fn answer(node: &NodeHandle, request: RoutesRequest) -> RoutesResponse {
+pub(crate) async fn answer(
+    node: &NodeHandle,
+    request: RoutesRequest,
+    from: Option<SocketAddr>,
+) -> RoutesResponse {
     let config = ProxyConfig { max_lag_bytes: request.max_lag_bytes, ..node.config.proxy.clone() };
     let (arrived, mut changes, mut leases) = (clock::boot(), node.changes(), node.statuses.lease());
+    if request.proxy_id != 0 {
+        node.statuses.pausing_proxies.record(
+            request.proxy_id,
+            ProxyCall { at: arrived, from, hold_epoch: Epoch(request.hold_epoch) },
+        );
+    }
     loop {
         let lease = *leases.borrow_and_update();
         let response = node.with_view(|view| encode(view, &config, lease, arrived));

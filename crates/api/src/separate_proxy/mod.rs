@@ -27,6 +27,7 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
 use crate::metrics::Metrics;
+use crate::pgbouncer::{Controller, PgBouncers};
 use crate::rest::answer::Answer;
 use crate::{ServeError, rest};
 use answers::Answers;
@@ -119,6 +120,15 @@ async fn follow(
 ) {
     let (mut changes, mut last_route) = (answers.subscribe(), None);
     let (mut tasks, mut asked) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
+    let start = |config| {
+        PgBouncers::start(config, Controller::SeparateProxy, |it| drop(tasks.spawn(it.run())))
+    };
+    let (mut pgbouncers, id) =
+        (config.pgbouncer.as_ref().and_then(start), rand::random_range(1..u64::MAX));
+    let request = watch::Sender::new(RoutesRequest {
+        max_lag_bytes: config.proxy.max_lag_bytes,
+        ..RoutesRequest::default()
+    });
     loop {
         let now = clock::boot();
         let known = changes.borrow_and_update().topology(now);
@@ -129,6 +139,10 @@ async fn follow(
             ..known
         };
         proxy.update(&topology);
+        if let Some(pgbouncers) = &pgbouncers {
+            pgbouncers.follow(&topology);
+            request.send_if_modified(|request| report_pause(request, id, pgbouncers, &topology));
+        }
         log_change(routes(&topology).write, &mut last_route);
         let members = [&config.members, changes.borrow().control_addresses(now)].concat();
         let ended =
@@ -137,20 +151,35 @@ async fn follow(
         while tasks.try_join_next().is_some() {}
         for address in members {
             asked.entry(address.clone()).or_insert_with(|| {
-                tasks.spawn(ask(
-                    address,
-                    access.clone(),
-                    config.proxy.max_lag_bytes,
-                    answers.clone(),
-                ))
+                tasks.spawn(ask(address, access.clone(), request.subscribe(), answers.clone()))
             });
         }
         let lease_left =
             topology.leader.and_then(|leader| leader.until).map(|until| until.since(now));
-        let _ =
-            timeout(lease_left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL), changes.changed())
-                .await;
+        tokio::select! {
+            _ = changes.changed() => {}
+            () = PgBouncers::changed(&mut pgbouncers) => {}
+            () = sleep(lease_left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL)) => {}
+        }
     }
+}
+
+/// Tells the leader whether it has to wait for this proxy. Returns whether the request has changed.
+fn report_pause(
+    request: &mut RoutesRequest,
+    id: u64,
+    pgbouncers: &PgBouncers,
+    topology: &Topology,
+) -> bool {
+    let before = *request;
+    let served = topology
+        .leader
+        .as_ref()
+        .filter(|leader| leader.handing_over && pgbouncers.have_paused(leader.epoch));
+    request.hold_epoch = served.map_or(0, |leader| leader.epoch.0);
+    // The leader still waits for an id that it has seen a moment before PgBouncer failed.
+    request.proxy_id = if pgbouncers.can_pause() || served.is_some() { id } else { 0 };
+    *request != before
 }
 
 fn log_change(route: Write, last: &mut Option<Write>) {
@@ -164,7 +193,12 @@ fn log_change(route: Write, last: &mut Option<Write>) {
     *last = Some(route);
 }
 
-async fn ask(address: String, access: Access, max_lag_bytes: u64, answers: watch::Sender<Answers>) {
+async fn ask(
+    address: String,
+    access: Access,
+    mut request: watch::Receiver<RoutesRequest>,
+    answers: watch::Sender<Answers>,
+) {
     let mut client = match channel::lazy(&address, CONNECT_TIMEOUT, &access) {
         Ok(channel) => ControlClient::new(channel),
         Err(why) => return tracing::warn!("{why}"),
@@ -172,12 +206,12 @@ async fn ask(address: String, access: Access, max_lag_bytes: u64, answers: watch
     let (mut known_version, mut last_failure) = (0, String::new());
     loop {
         let sent = clock::boot();
-        let failure = match timeout(
-            ANSWER_TIMEOUT,
-            client.routes(RoutesRequest { known_version, max_lag_bytes }),
-        )
-        .await
-        {
+        let call = client.routes(RoutesRequest { known_version, ..*request.borrow_and_update() });
+        let answer = tokio::select! {
+            answer = timeout(ANSWER_TIMEOUT, call) => answer,
+            Ok(()) = request.changed() => continue,
+        };
+        let failure = match answer {
             Ok(Ok(response)) => {
                 known_version = response.get_ref().version;
                 answers.send_modify(|it| it.record(address.clone(), response.into_inner(), sent));

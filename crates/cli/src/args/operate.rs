@@ -70,6 +70,12 @@ pub enum DsnFormat {
     Jdbc,
     /// Host=...;Port=... for .NET.
     Npgsql,
+    /// host=... port=... for Ruby's pg and Rails.
+    Ruby,
+    /// postgresql://... for asyncpg.
+    Asyncpg,
+    /// postgresql://... for node-postgres, which accepts only one host.
+    Node,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

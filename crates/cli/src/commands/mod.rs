@@ -86,8 +86,10 @@ pub enum Command {
     #[command(after_long_help = "Examples:\n  howdah chart wait")]
     Chart(chart::ChartArgs),
     /// Run only the proxy, without PostgreSQL and without a vote
-    #[command(after_long_help = "Examples:\n  howdah proxy -c /etc/howdah/proxy.yml")]
-    Proxy(agent::AgentArgs),
+    #[command(
+        after_long_help = "Examples:\n  howdah proxy -c /etc/howdah/proxy.yml\n  howdah proxy --pgbouncer /var/run/postgresql:6432"
+    )]
+    Proxy(proxy::ProxyArgs),
     /// Check whether the member or the proxy on this machine is ready, or each member in --endpoint
     #[command(
         after_long_help = "Examples:\n  howdah ready\n  systemctl restart howdah && howdah ready --wait 120"

@@ -16,14 +16,29 @@ use crate::failure::{DONE, Failure};
 
 const SECRET_LIMIT: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure> {
+#[derive(Debug, clap::Args)]
+pub struct ProxyArgs {
+    /// Pause the PgBouncer in front of this proxy during planned maintenance: the directory of its socket, or its host, and its port
+    #[arg(long, value_name = "ADDRESS", value_parser = pgbouncer_address)]
+    pgbouncer: Option<String>,
+    #[command(flatten)]
+    agent: AgentArgs,
+}
+
+fn pgbouncer_address(text: &str) -> Result<String, &'static str> {
+    howdah_config::parse_pgbouncer_address(text)
+        .map(|_| text.to_owned())
+        .ok_or("write HOST:PORT, or for example /var/run/postgresql:6432")
+}
+
+pub(super) async fn run(global: &Global, args: &ProxyArgs) -> Result<u8, Failure> {
     let listen = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
     let (mut terminate, mut interrupt) =
         (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
-    let (config, warnings) = load_with_secret(global).await?;
+    let (config, warnings) = load_with_secret(global, args.pgbouncer.as_deref()).await?;
     warn(&warnings);
     let access = access(&config, Role::Viewer)?;
-    let log = log_to_stderr(args.log_format, &config.log)?;
+    let log = log_to_stderr(args.agent.log_format, &config.log)?;
     let stop = async {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -36,10 +51,13 @@ pub(super) async fn run(global: &Global, args: &AgentArgs) -> Result<u8, Failure
 }
 
 /// Only members generate the shared secret, because only they know whether the cluster has had another one.
-async fn load_with_secret(global: &Global) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
+async fn load_with_secret(
+    global: &Global,
+    pgbouncer: Option<&str>,
+) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
     let began = Instant::now();
     loop {
-        let loaded = load(global)?;
+        let loaded = load_for(global, pgbouncer)?;
         let Some(file) = loaded.0.missing_secrets.first() else { return Ok(loaded) };
         if began.elapsed() > SECRET_LIMIT {
             return Err(Failure::Usage(format!(
@@ -52,8 +70,15 @@ async fn load_with_secret(global: &Global) -> Result<(SeparateProxyConfig, Vec<W
 }
 
 pub(super) fn load(global: &Global) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
-    let loaded =
-        Sources::for_listening(&config_file(global)).and_then(SeparateProxyConfig::from_sources);
+    load_for(global, None)
+}
+
+fn load_for(
+    global: &Global,
+    pgbouncer: Option<&str>,
+) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
+    let loaded = Sources::for_listening(&config_file(global))
+        .and_then(|sources| SeparateProxyConfig::with_pgbouncer(sources, pgbouncer));
     loaded.map_err(|error| Failure::Usage(error.to_string()))
 }
 

@@ -112,8 +112,8 @@ pub fn pgbouncer(wanted: &Pgbouncer) -> String {
     let address = in_yaml(&format!("{socket_dir}:{port}"));
     let username = in_yaml(admin.split(',').next().unwrap_or_default().trim());
     format!(
-        "; PgBouncer in front of Howdah's read-write port. With these lines in the member's configuration,\n\
-         ; Howdah pauses PgBouncer during a switchover:\n\
+        "; PgBouncer in front of Howdah's read-write port. `howdah proxy --pgbouncer` pauses it during planned\n\
+         ; maintenance. On a member, add these lines to the member's configuration instead:\n\
          ;   pgbouncer:\n\
          ;     addresses: [{address}]\n\
          ;     username: {username}\n\
@@ -129,6 +129,8 @@ pub fn pgbouncer(wanted: &Pgbouncer) -> String {
          ; Use TLS if PostgreSQL offers it. Before version 1.20, PgBouncer does not do so by default.\n\
          server_tls_sslmode = prefer\n\
          pool_mode = transaction\n\
+         ; Most drivers use prepared statements, which need version 1.21. Before version 1.24, also set:\n\
+         ; max_prepared_statements = 200\n\
          default_pool_size = 20\n\
          max_client_conn = 1000\n\
          ; While there is no primary, Howdah's proxy holds a connection for up to 30 s.\n\
@@ -140,8 +142,8 @@ pub fn pgbouncer(wanted: &Pgbouncer) -> String {
          tcp_keepidle = 30\n\
          tcp_keepintvl = 5\n\
          tcp_keepcnt = 3\n\
-         ; Parameters that some drivers set.\n\
-         ignore_startup_parameters = extra_float_digits,options\n"
+         ; Some drivers set this parameter. Do not add `options`, because their values would be lost silently.\n\
+         ignore_startup_parameters = extra_float_digits\n"
     )
 }
 

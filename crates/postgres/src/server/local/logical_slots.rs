@@ -107,10 +107,23 @@ impl Slots {
 
     /// A server that has belonged to the source can still have its logical slots, which would retain WAL forever. Slots that a
     /// user may have created on this standby stay.
-    pub(super) async fn drop_slots_of_source(&self, session: &Session, probe: &Probe) -> Result<(), SessionError> {
-        let can_be_own = |slot: &Slot| versions::decodes_on_standby(self.context.install().major) && !slot.failover;
-        let inherited = probe.slots.iter().filter(|slot| !slot.physical && !slot.active && !slot.synced && !can_be_own(slot));
-        slots::change(session, &inherited.map(|slot| SlotChange::Drop(slot.name.clone())).collect::<Vec<_>>()).await
+    pub(super) async fn drop_slots_of_source(
+        &self,
+        session: &Session,
+        probe: &Probe,
+    ) -> Result<(), SessionError> {
+        let can_be_own = |slot: &Slot| {
+            versions::decodes_on_standby(self.context.install().major) && !slot.failover
+        };
+        let inherited = probe
+            .slots
+            .iter()
+            .filter(|slot| !slot.physical && !slot.active && !slot.synced && !can_be_own(slot));
+        slots::change(
+            session,
+            &inherited.map(|slot| SlotChange::Drop(slot.name.clone())).collect::<Vec<_>>(),
+        )
+        .await
     }
 
     async fn follow_logical_slot(&self, slot: &Definition) -> Result<(), RequestError> {

@@ -62,7 +62,9 @@ impl Slots {
         let mut problem = self.drop_removed_slots(session).await?;
         if !probe.in_recovery {
             problem = self.adjust_slots(session, probe).await.or(problem);
-        } else if self.context.state().is_standby_cluster() { self.drop_slots_of_source(session, probe).await?; } else if versions::has_slot_sync(self.context.install().major) {
+        } else if self.context.state().is_standby_cluster() {
+            self.drop_slots_of_source(session, probe).await?;
+        } else if versions::has_slot_sync(self.context.install().major) {
             self.make_way_for_copies(session, probe).await?;
         }
         self.context.problems.set(Detector::SlotDefinition, problem);
