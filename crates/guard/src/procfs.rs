@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,7 +82,10 @@ pub fn children(pid: i32) -> Vec<i32> {
 
 /// `None` if the process does not exist.
 pub(crate) fn process(pid: i32) -> Option<Process> {
-    parse_stat(&fs::read(format!("/proc/{pid}/stat")).ok()?)
+    // The name, the state and the parent fit, and the kernel returns them in one call.
+    let mut start = [0; 256];
+    let length = fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut start).ok()?;
+    parse_stat(start.get(..length)?)
 }
 
 /// Parses `/proc/PID/stat`. The program's name in it can contain any characters.

@@ -1,5 +1,5 @@
 //! Durable file operations: when a function returns successfully, its change is on disk. Only
-//! [`overwrite`], [`regenerate`] and [`remove_tree`] do not ensure this.
+//! [`overwrite`], [`regenerate_all`] and [`remove_tree`] do not ensure this.
 //!
 //! After a crash during [`write_atomic`], a file has its old or its new contents, and possibly a
 //! `.tmp` file beside it that the next write replaces. A failed fsync is never retried; the caller
@@ -70,10 +70,12 @@ fn share_with_group(file: &File, path: &Path, mode: u32) -> io::Result<()> {
 
 /// Replaces the contents of a file atomically and durably. `mode` sets the file's permissions.
 pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
-    replace(path, content, mode).and_then(|()| sync_parent(path))
+    fs::rename(stage(path, content, mode)?, path).context("rename to", path)?;
+    sync_parent(path)
 }
 
-fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
+/// Writes and syncs the temporary file that is to replace `path`.
+fn stage(path: &Path, content: &[u8], mode: u32) -> Result<PathBuf, FileError> {
     let tmp = beside(path, ".tmp");
     // The permissions of a leftover temporary file could expose a secret.
     remove_if_there(&tmp)?;
@@ -84,7 +86,7 @@ fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
         file.sync_all()
     };
     write().context("write", &tmp)?;
-    fs::rename(&tmp, path).context("rename to", path)
+    Ok(tmp)
 }
 
 /// Replaces the contents of a file without a sync. After a power failure, they can be old, new or a mixture.
@@ -108,14 +110,36 @@ pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, 
     Ok(true)
 }
 
-/// Like [`write_if_changed`], for a file that is written again before each start of the server. It needs only one sync,
-/// because the previous contents may return after a power failure.
-pub fn regenerate(path: &Path, content: &[u8], mode: u32) -> Result<bool, FileError> {
-    match read_if_there(path)? {
-        Some(old) if old == content => Ok(false),
-        Some(_) => replace(path, content, mode).map(|()| true),
-        None => write_atomic(path, content, mode).map(|()| true),
-    }
+/// Like [`write_if_changed`], for private files that are written again before each start of the server. They are replaced in
+/// this order, and their previous contents may return after a power failure.
+///
+/// Clients wait for this during a change of leader, so the files are synced at the same time.
+pub fn regenerate_all(files: &[(&Path, &str)]) -> Result<bool, FileError> {
+    std::thread::scope(|scope| {
+        let mut changes = Vec::new();
+        for &(path, text) in files {
+            let old = read_if_there(path)?;
+            if old.as_deref() != Some(text.as_bytes()) {
+                let work = move || stage(path, text.as_bytes(), 0o600);
+                changes.push((
+                    path,
+                    old.is_none(),
+                    work,
+                    std::thread::Builder::new().spawn_scoped(scope, work),
+                ));
+            }
+        }
+        let has_changed = !changes.is_empty();
+        for (path, is_new, work, thread) in changes {
+            // At the limit of processes, no thread can be started.
+            let staged = thread.ok().and_then(|it| it.join().ok()).unwrap_or_else(work)?;
+            fs::rename(staged, path).context("rename to", path)?;
+            if is_new {
+                sync_parent(path)?;
+            }
+        }
+        Ok(has_changed)
+    })
 }
 
 /// Removes a file durably. Returns whether it existed.

@@ -84,8 +84,7 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
         let had_walreceiver = end_walreceivers(postgres, processes).await?;
         // One check is not sufficient: the postmaster may still start a WAL receiver that was
         // requested before the first reload took effect.
-        let proven = !had_walreceiver && session.has_no_wal_source().await?;
-        if proven && check >= CHECKS {
+        if check >= CHECKS && !had_walreceiver && session.has_no_wal_source().await? {
             if has_lease {
                 postgres.proofs.set_clients_blocked(postmaster);
             }

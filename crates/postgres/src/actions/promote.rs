@@ -48,8 +48,12 @@ pub async fn promote(
     from: Timeline,
     timeline: Timeline,
 ) -> Result<Answer, RequestError> {
-    let session = postgres.sessions.any_session(SESSION_LIMIT).await?;
-    postgres.data.reserve_timeline(from, timeline).await?;
+    let (session, reserved) = tokio::join!(
+        postgres.sessions.any_session(SESSION_LIMIT),
+        postgres.data.reserve_timeline(from, timeline)
+    );
+    let session = session?;
+    reserved?;
     failpoint::point("Promote", "reserved");
     postgres.server.leave_recovery(epoch).await?;
     failpoint::point("Promote", "requested");

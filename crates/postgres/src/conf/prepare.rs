@@ -43,13 +43,12 @@ pub fn prepare(
     let conf = settings::render_conf(settings, now)?;
     let data = &settings.data_dir;
     create_socket_dir(&settings.socket_dir)?;
-    let mut changed = false;
-    for (name, text) in
-        [(hba::HBA_FILE, &hba), (hba::IDENT_FILE, &ident), ("howdah.conf", &conf.text)]
-    {
-        changed |= files::regenerate(&data.join(name), text.as_bytes(), 0o600)?;
-    }
-    changed |= files::regenerate(&settings.main_file(), conf.main.as_bytes(), 0o600)?;
+    let mut changed = files::regenerate_all(&[
+        (&data.join(hba::HBA_FILE), &hba),
+        (&data.join(hba::IDENT_FILE), &ident),
+        (&data.join("howdah.conf"), &conf.text),
+        (&settings.main_file(), &conf.main),
+    ])?;
     let configured: Vec<&str> = settings.parameters.keys().map(String::as_str).collect();
     changed |=
         edit_postgresql_conf(data, |text| settings::without_patronis_values(text, &configured))?;
@@ -81,7 +80,12 @@ fn edit_postgresql_conf(data: &Path, edit: impl Fn(&str) -> String) -> Result<bo
     // A symbolic link stays one.
     let main = data.join("postgresql.conf");
     let main = fs::canonicalize(&main).unwrap_or(main);
-    files::write_if_changed(&main, &bytes_of(&edit(&read_text(&main)?)), 0o600)
+    let old = read_text(&main)?;
+    let new = edit(&old);
+    if new != old {
+        files::write_atomic(&main, &bytes_of(&new), 0o600)?;
+    }
+    Ok(new != old)
 }
 
 /// Removes the lock files of the sockets. No server may be running. After a power failure, the process
@@ -97,7 +101,11 @@ pub fn remove_socket_lock(settings: &PgSettings) -> Result<(), FileError> {
 
 /// Reads a file of the user, which can have any encoding: each byte becomes one character.
 pub(crate) fn read_text(path: &Path) -> Result<String, FileError> {
-    Ok(files::read_if_there(path)?.unwrap_or_default().into_iter().map(char::from).collect())
+    let bytes = files::read_if_there(path)?.unwrap_or_default();
+    Ok(match std::str::from_utf8(&bytes) {
+        Ok(text) if text.is_ascii() => text.to_owned(),
+        _ => bytes.into_iter().map(char::from).collect(),
+    })
 }
 
 /// Reverses [`read_text`].

@@ -203,8 +203,11 @@ impl Configuration {
     pub(crate) async fn check_access_rules(&self, session: &Session) -> Result<(), RequestError> {
         // Only a superuser may ask.
         for _ in (0..3).filter(|_| session.is_superuser) {
-            let mut lines = self.refused_lines(session, "pg_hba").await?;
-            lines.extend(self.refused_lines(session, "pg_ident").await?);
+            let (mut lines, of_ident) = tokio::try_join!(
+                self.refused_lines(session, "pg_hba"),
+                self.refused_lines(session, "pg_ident")
+            )?;
+            lines.extend(of_ident);
             let is_accepted = lines.is_empty();
             lock(&self.refused).lines.extend(lines);
             self.report_refusals();
