@@ -13,7 +13,7 @@ pub const STEPS: [(&str, &str); 9] = [
     ("a WAL receiver is proven to have ended", "job completed job=disconnecting"),
     ("the promotion is requested", "received promote request"),
     ("the promotion is complete", "database system is ready to accept connections"),
-    ("a standby is told to follow", "\"primary_conninfo\" changed to \"host"),
+    ("a standby has the new address", "\"primary_conninfo\" changed to \"host"),
     ("it streams", "started streaming WAL"),
     ("the commit quorum is proven", "job completed job=changing the synchronous"),
     ("clients are admitted", "job completed job=admit"),

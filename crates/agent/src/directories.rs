@@ -52,7 +52,10 @@ pub fn prepare(config: &Config, major: u32) -> Result<(), DirectoryError> {
     let (data_dir, raft_dir) = (&config.postgresql.data_dir, &config.raft.data_dir);
     let parent = data_dir.parent().unwrap_or(data_dir);
     let mut dirs = vec![(parent, "the member's files"), (raft_dir, "the replicated log")];
-    let is_local = |store: &Store| matches!(store, Store::Directory { host, .. } if host.as_ref().is_none_or(|it| *it == config.name));
+    let is_local = |store: &Store| match store {
+        Store::Directory { host, .. } => host.as_ref().is_none_or(|it| *it == config.name),
+        _ => false,
+    };
     let stores = config.backup.iter().flat_map(|backup| backup.stores());
     let backups: Vec<&Path> = stores
         .filter(|it| is_local(&it.store) && config.container == Container::Image)

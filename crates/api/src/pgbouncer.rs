@@ -34,7 +34,7 @@ enum PauseRequest {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum State {
-    /// The console does not answer, so nobody should wait for a pause.
+    /// The console does not answer, so the leader should not wait for a pause.
     #[default]
     Unreachable,
     Serving,

@@ -79,7 +79,7 @@ fn creates_valid_files_with_restrictive_modes() {
     let status = run(dir.path(), "pki status main/n2/tls/tls.crt main/admin/tls.crt -o json");
     let status: Value = serde_json::from_str(&status).unwrap();
     assert_eq!(status[0]["holder"], "member n2 of main");
-    assert_eq!(status[0]["hosts"], serde_json::json!(["10.0.0.2"]));
+    assert_eq!(status[0]["hosts"], serde_json::json!(["10.0.0.2", "localhost", "127.0.0.1"]));
     assert_eq!(status[1]["holder"], "admin admin of main");
     // The output contains a command for each member and one for the cluster, but no secrets.
     let commands: Vec<&str> = output.lines().filter(|line| line.starts_with("tar ")).collect();

@@ -35,14 +35,20 @@ fn ca_issues_and_renews_certificates() {
     let holders: Vec<&str> =
         status.as_array().unwrap().iter().map(|one| one["holder"].as_str().unwrap()).collect();
     assert_eq!(holders, ["CN=howdah CA of demo", "member n1 of demo", "CN=howdah CA of demo"]);
-    assert_eq!(status[1]["hosts"], serde_json::json!(["10.0.0.1", "n1.example.org"]));
+    assert_eq!(
+        status[1]["hosts"],
+        serde_json::json!(["10.0.0.1", "n1.example.org", "localhost", "127.0.0.1"])
+    );
     // The same names and hosts, but a new key.
     let before = std::fs::read(at("pki/n1/tls.key")).unwrap();
     run(dir.path(), "pki renew pki/n1 alice");
     assert_ne!(std::fs::read(at("pki/n1/tls.key")).unwrap(), before);
     let status = run(dir.path(), "pki status pki/n1 alice -o json");
     let status: Value = serde_json::from_str(&status).unwrap();
-    assert_eq!(status[1]["hosts"], serde_json::json!(["10.0.0.1", "n1.example.org"]));
+    assert_eq!(
+        status[1]["hosts"],
+        serde_json::json!(["10.0.0.1", "n1.example.org", "localhost", "127.0.0.1"])
+    );
     assert_eq!(status[3]["holder"], "operator alice of demo");
     // A renewal does not add another copy of the CA to ca.crt.
     let ca = std::fs::read_to_string(at("pki/n1/ca.crt")).unwrap();

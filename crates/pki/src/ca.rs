@@ -352,7 +352,8 @@ mod tests {
             &CertificateDer::from_pem_slice(issued.cert.as_bytes()).unwrap(),
         );
         let info = info.unwrap();
-        assert_eq!((info.identity, info.hosts), (Ok(identity), hosts));
+        let all_hosts = [hosts, vec!["localhost".into(), "127.0.0.1".into()]].concat();
+        assert_eq!((info.identity, info.hosts), (Ok(identity), all_hosts));
         assert!(!info.is_ca && info.issuer.contains("howdah CA of demo"));
         for host in ["", "a b", "a/b", "10.0.0.0/8"] {
             let request = CertificateRequest { hosts: vec![host.to_owned()], ..request.clone() };

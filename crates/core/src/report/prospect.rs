@@ -85,7 +85,7 @@ mod tests {
             (Some(("w", true, None)), "", "`howdah edit-config -s synchronous_mode=quorum`."),
             (Some(("d1", false, Some("dr"))), "", "NAME=HOST --witness --site main`."),
             (Some(("d1", false, Some("dr"))), "n2", "no member can take over"),
-            (Some(("w", true, Some("third"))), "", "Voters: n1, n2 and w. They keep a majority"),
+            (Some(("w", true, Some("third"))), "", "Voters: n1, n2, w. They keep a majority"),
             (
                 Some(("d1", false, Some("dr"))),
                 "",

@@ -140,7 +140,12 @@ fn of_strict_mode(state: &ClusterState, plan: &Plan, leader: &MemberName) -> Opt
     let or_move = other_site
         .map(|site| format!(" at the site of {leader}, or until `howdah switchover --site {site}`"))
         .unwrap_or_default();
-    blocks(leader).then(|| format!("with synchronous_mode_strict, commits wait until a standby has joined{or_move}; --allow-async turns that setting off"))
+    blocks(leader).then(|| {
+        format!(
+            "with synchronous_mode_strict, commits wait until a standby has joined{or_move}; \
+             --allow-async turns that setting off"
+        )
+    })
 }
 
 /// A consumer asks its slot for the position that it has reached. If that is in lost WAL, it skips the new commits before it.

@@ -9,10 +9,15 @@ const REMEDY: &str = "run `howdah proxy` on the application's machine, and use t
 /// Set if the driver cannot use the string at all.
 pub fn refusal(format: DsnFormat, target: &Target) -> Option<String> {
     match format {
- DsnFormat::Node if target.hosts.len() > 1 => Some(format!("node-postgres accepts only one host; {REMEDY}")),
- DsnFormat::Node if target.dbname.contains(['?', '#']) => Some("node-postgres cannot read this name from a string; pass --dbname '', and set PGDATABASE".to_owned()),
- _ => None,
-}
+        DsnFormat::Node if target.hosts.len() > 1 => {
+            Some(format!("node-postgres accepts only one host; {REMEDY}"))
+        }
+        DsnFormat::Node if target.dbname.contains(['?', '#']) => Some(
+            "node-postgres cannot read this name from a string; pass --dbname '', and set PGDATABASE"
+                .to_owned(),
+        ),
+        _ => None,
+    }
 }
 
 /// Set if the driver cannot leave a failed machine within seconds.

@@ -110,7 +110,10 @@ fn a_string_either_leaves_a_failed_machine_or_has_a_warning() {
         assert!(!render(format, &for_loads).contains("tcp_user_timeout"));
         let local = Target { route: Route::LocalProxy, ..target(Role::Any) };
         let text = render(format, &local);
-        assert!(text.contains("imeout=35") && !text.contains("tcp_user_timeout"), "{text}");
+        // These drivers read no time limit from the string, and wait for a minute or longer.
+        let waits = matches!(format, DsnFormat::Asyncpg | DsnFormat::Node);
+        assert_ne!(text.contains("imeout=35"), waits, "{text}");
+        assert!(!text.contains("tcp_user_timeout"), "{text}");
         assert_eq!((advice::warning(format, &local), advice::note(&local)), (None, None));
     }
 }
