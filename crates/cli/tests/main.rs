@@ -7,6 +7,7 @@ mod config_command;
 mod docs;
 mod golden;
 mod init;
+mod manual;
 mod pki;
 mod socket;
 mod wrong_usage;

@@ -49,6 +49,11 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
         r#"helm template pg "$CHART" -f "$CHART/examples/production.yaml""#,
         "podAntiAffinity",
     )?;
+    // The manual's examples are values, except for the part of an application's pod.
+    it.run(
+        r#"awk '/^```/ { file = /yaml/ ? "manual-" NR ".yaml" : ""; next } file { print >file }' "$CHECKOUT/docs/kubernetes.md"
+        for file in manual-*.yaml; do grep -q '^env:' $file || helm template new "$CHART" -f "$CHART/examples/production.yaml" -f $file; done"#,
+    )?;
     // A tool that packs the chart can drop links, so the chart has copies.
     it.run(
         r#"cd "$CHART"; [ -z "$(find . -type l)" ]
