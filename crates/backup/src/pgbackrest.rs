@@ -213,18 +213,14 @@ impl PgBackRest {
         })
     }
 
-    fn list(&self, dir: &str) -> Tool {
-        self.tool().arg("repo-ls").arg(dir).with_stall_limit(STALL)
-    }
-
     fn archive_dir(&self, info: &info::Stanza) -> String {
         format!("archive/{}/{}", self.stanza, info.archive_id())
     }
 
     /// The list in `backup.info` does not show that a backup was deleted.
     async fn backups_of(&self, info: &info::Stanza) -> Result<Vec<Backup>> {
-        let stored = self.output(self.list(&format!("backup/{}", self.stanza))).await?;
-        info.backups(&stored.lines().collect())
+        let stored = self.names(&[&format!("backup/{}", self.stanza)], STALL).await?;
+        info.backups(&stored.iter().map(String::as_str).collect())
     }
 
     async fn read_contents(&self, with_segments: bool) -> Result<Contents> {
@@ -235,9 +231,9 @@ impl PgBackRest {
             ..Contents::default()
         };
         contents.catalog.backups = self.backups_of(&info).await?;
-        let list = self.list(&self.archive_dir(&info));
-        let list = if with_segments { list.arg("--recurse") } else { list };
-        self.run_lines(list, |path| info::add_file(&mut contents, path)).await?;
+        let dir = self.archive_dir(&info);
+        let args: &[&str] = if with_segments { &[&dir, "--recurse"] } else { &[&dir] };
+        self.list(args, STALL, |path| info::add_file(&mut contents, path)).await?;
         Ok(contents)
     }
 
@@ -258,7 +254,7 @@ impl Engine for PgBackRest {
     }
 
     async fn archives(&self) -> Result<Vec<String>> {
-        Ok(self.output(self.list("backup")).await?.lines().map(str::to_owned).collect())
+        self.names(&["backup"], STALL).await
     }
 
     async fn backups(&self) -> Result<Vec<Backup>> {

@@ -308,7 +308,7 @@ impl Control for ControlService {
     }
 
     async fn backups(&self, request: Request<BackupsRequest>) -> Answer<BackupsResponse> {
-        backups::list(&self.0, request.into_inner().tasks_only).await.map(Response::new)
+        Box::pin(backups::list(&self.0, request.into_inner().tasks_only)).await.map(Response::new)
     }
 
     async fn start_backup_task(

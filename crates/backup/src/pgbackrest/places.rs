@@ -1,4 +1,6 @@
-//! Reads a bucket as it was earlier, and finds out whether two stores are the same place.
+//! Lists a store, reads a bucket as it was earlier, and finds out whether two stores are the same place.
+
+use std::time::Duration;
 
 use howdah_postgres::tool::Tool;
 use jiff::Timestamp;
@@ -8,8 +10,42 @@ use crate::{BackupError, Result};
 
 /// Earlier releases fail if a listing has more than 1,000 versions.
 const READS_VERSIONS: [u32; 3] = [2, 59, 2];
+/// No version is dated this far ahead, even if the store's clock is wrong.
+const CLOCK_MARGIN: Duration = Duration::from_secs(7 * 24 * 3600);
 
 impl PgBackRest {
+    /// Passes on each name that `repo-ls` finds with these arguments.
+    ///
+    /// In a bucket with versions, SeaweedFS describes a directory as an object, and pgBackRest then lists only ".". That does not
+    /// mean that the directory is empty. The listing of the versions has its contents.
+    pub(super) async fn list(
+        &self,
+        args: &[&str],
+        limit: Duration,
+        mut found: impl FnMut(&str) + Send,
+    ) -> Result<()> {
+        let listing = |store: &Self| {
+            args.iter()
+                .fold(store.tool().arg("repo-ls"), |tool, arg| tool.arg(*arg))
+                .with_stall_limit(limit)
+        };
+        let mut is_object = false;
+        let on_line = |name: &str| if name == "." { is_object = true } else { found(name) };
+        self.run_lines(listing(self), on_line).await?;
+        if is_object && self.as_of.is_none() {
+            let versions =
+                Box::pin(self.clone().at_time(Some(Timestamp::now() + CLOCK_MARGIN))).await?;
+            Box::pin(self.run_lines(listing(&versions), found)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn names(&self, args: &[&str], limit: Duration) -> Result<Vec<String>> {
+        let mut names = Vec::new();
+        self.list(args, limit, |name| names.push(name.to_owned())).await?;
+        Ok(names)
+    }
+
     /// The same archive as it was at this time, if one is given. It can then only be read.
     pub async fn at_time(self, as_of: Option<Timestamp>) -> Result<Self> {
         if as_of.is_none() {
@@ -22,7 +58,7 @@ impl PgBackRest {
             text.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse::<u32>().ok());
         if numbers.lt(READS_VERSIONS) {
             return Err(BackupError(format!(
-                "{} cannot read an earlier state of a bucket; install version 2.59.2 or later",
+                "{} cannot read the versions in a bucket; install version 2.59.2 or later",
                 text.trim()
             )));
         }
@@ -34,10 +70,10 @@ impl PgBackRest {
         let name = format!("howdah-probe-{}", Timestamp::now().as_nanosecond());
         let on_file = |command: &str| self.tool().arg(command).arg(&name).with_stall_limit(ANSWER);
         self.output(on_file("repo-put").arg("--raw")).await?;
-        let listed = other.output(other.tool().arg("repo-ls").with_stall_limit(ANSWER)).await;
+        let listed = other.names(&[], ANSWER).await;
         if let Err(why) = self.output(on_file("repo-rm")).await {
             tracing::warn!(%why, name, "cannot remove an empty file from the store");
         }
-        Ok(listed?.lines().any(|line| line == name))
+        Ok(listed?.contains(&name))
     }
 }
