@@ -126,6 +126,11 @@ impl Turn<'_> {
         if (leader == member) == takes_over {
             return Verdict::End(Ok(None));
         }
+        // A restart never moves the leader to another site, so the only server of a site restarts in place.
+        let is_neighbor = |name: &MemberName| name != leader && state.is_at_leaders_site(name);
+        if !takes_over && !state.members.keys().any(is_neighbor) {
+            return Verdict::End(Ok(None));
+        }
         if let Some(why) = self.other_is_down() {
             return Verdict::Blocked(why);
         }

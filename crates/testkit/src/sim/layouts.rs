@@ -40,6 +40,7 @@ impl Sim {
         sim.sites.count = servers.len().max(witness.map_or(0, |site| site + 1));
         sim.sites.of_witness = witness.map(|site| [DEFAULT_SITE, SECOND, THIRD][site]);
         sim.sites.are_drawn = true;
+        sim.sites.stay_small = below(3) == 0;
         for (letter, count) in ['n', 'd', 't'].into_iter().zip(servers) {
             (1..=count).for_each(|number| sim.add_member(MemberName(format!("{letter}{number}"))));
         }

@@ -33,6 +33,7 @@ impl Sim {
                     .members
                     .keys()
                     .all(|it| self.sites.of(it) != self.sites.of(&name)) => {}
+            _ if self.node_of(&name).is_none() && self.sites.stay_small => {}
             _ if self.node_of(&name).is_none() => self.add(&name),
             0..=2 => self.remove_if_permitted(&name),
             3..=5 => self.replace(&name),

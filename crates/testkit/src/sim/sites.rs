@@ -24,6 +24,8 @@ pub(super) struct Sites {
     pub of_witness: Option<&'static str>,
     /// See [`Sim::with_drawn_layout`].
     pub are_drawn: bool,
+    /// No member is added, so that small layouts last until the end.
+    pub stay_small: bool,
     /// The sites that an operator has named, or whose leader could not admit clients, since the cluster was last at rest.
     named: BTreeSet<&'static str>,
 }
