@@ -243,7 +243,7 @@ impl BackupsView {
             .rfind(|task| task.destination.as_ref().is_none_or(|it| *it == self.destination));
         let wal = self.archived_lsn.as_ref().zip(self.archived_at.as_ref());
         let wal = wal.map(|(lsn, at)| {
-            format!("archived up to {lsn} at {at}; {} segments are waiting", self.waiting_segments)
+            format!("archived up to {lsn} at {at}; waiting segments: {}", self.waiting_segments)
         });
         let previous = format!(
             "on {}; `howdah restore --discard` deletes it",
