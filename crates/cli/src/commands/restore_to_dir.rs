@@ -47,13 +47,19 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, dir: &Path) -> Result<u8,
         as_of: args.store_as_of,
         ..of_log.unwrap_or_default()
     };
-    if let Some(user) = drop_to(&config)? {
+    let user = drop_to(&config)?;
+    if let Some(user) = &user {
         if !args.dry_run {
-            give_to(&root, &user).map_err(Failure::io(root.display()))?;
+            give_to(&root, user).map_err(Failure::io(root.display()))?;
         }
-        become_user(&user).map_err(Failure::io(format!("cannot become the user {}", user.2)))?;
+        become_user(user).map_err(Failure::io(format!("cannot become the user {}", user.2)))?;
     }
-    let view = block_on(restore(global, args, (&config, &root), &sources))?;
+    let mut view = block_on(restore(global, args, (&config, &root), &sources))?;
+    // pg_ctl refuses to run as root.
+    if let (Some((_, _, name)), Some(stop), Format::Table) = (&user, &mut view.stop, global.output)
+    {
+        *stop = format!("runuser -u {name} -- {stop}");
+    }
     output::print(&render(global.output, &view, || view.text())?)?;
     Ok(DONE)
 }

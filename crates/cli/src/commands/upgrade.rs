@@ -94,7 +94,7 @@ pub(super) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, Failu
     if code == DONE && args.undo {
         say(
             format,
-            "The other members keep the data of the new version until you delete it; see `howdah doctor`.",
+            "The members keep the data of the new version until you delete it; see `howdah doctor`.",
         )?;
     }
     Ok(code)

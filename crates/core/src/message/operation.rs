@@ -151,7 +151,8 @@ impl Display for Success {
             Self::StandbyLeaderChanged(member) => write!(f, "{member} is the standby leader"),
             Self::Promoted { leader, timeline } => write!(
                 f,
-                "{leader} accepts writes on timeline {timeline}; keep the source stopped, or start it only as a standby"
+                "{leader} accepts writes on timeline {timeline}; keep the source stopped, or start it only as a \
+                 standby, and drop this cluster's slot there, if it has one"
             ),
             Self::AlreadyPromoted => f.write_str("the cluster already accepts writes"),
             Self::SiteLeadsAlready(site) => write!(f, "site {site} already leads"),

@@ -244,12 +244,7 @@ impl Writer<'_> {
             Bootstrap::Granted { member, .. } => format!("{member} is providing the first data."),
             _ => format!("{}: {}.", self.report.answered_by, self.report.reason),
         };
-        parts(
-            "Initializing the cluster",
-            vec![detail],
-            "The other members then copy this data.",
-            "",
-        )
+        parts("Initializing the cluster", vec![detail], "Members without data then get a copy.", "")
     }
 
     fn standby_cluster(&self) -> Parts {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 use howdah_core::member::host::{Access, ServerStatus};
+use howdah_core::status::Detector;
 use howdah_guard::wire::{Reply, Request, StartPostgres};
 use tokio::time::Instant;
 
@@ -49,6 +50,8 @@ impl LocalPostgres {
             history::highest_with_entries(&data_dir)?,
         )?;
         self.server.kill_foreign_server().await?;
+        // An operator who followed this problem's remedy from now on would stop Howdah's own server.
+        self.context.problems.set(Detector::UnguardedServer, None);
         prepare_directory(&data_dir)?;
         if authority.is_none() {
             let armed = self.server.guard_status().await?.armed;
