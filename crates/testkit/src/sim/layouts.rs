@@ -52,15 +52,29 @@ impl Sim {
     }
 
     /// Called in a healthy cluster. Runs one of the commands, which must be accepted, and must leave the cluster healthy.
+    ///
+    /// The statuses are sometimes delayed for seconds. A switchover to a member that seems unreachable must not continue, so the
+    /// command may fail once in that case.
     pub(super) fn run_everyday_command(&mut self) -> Result<(), String> {
-        let Some(leader) = self.state.first_upstream().filter(|_| self.sites.are_drawn).cloned()
-        else {
+        if !self.sites.are_drawn {
             return Ok(());
-        };
+        }
+        let kind = self.chance.between(0, 5);
+        self.sites.longest_silence = self.sites.silence;
+        let result = self.run_command(kind);
+        if result.is_ok() || self.sites.longest_silence < self.timings.status_recent {
+            return result;
+        }
+        self.come_to_rest()?;
+        self.run_command(kind)
+    }
+
+    fn run_command(&mut self, kind: u64) -> Result<(), String> {
+        let Some(leader) = self.state.first_upstream().cloned() else { return Ok(()) };
         let others: Vec<_> =
             self.state.members.keys().filter(|name| **name != leader).cloned().collect();
         let other = (!others.is_empty()).then(|| others[self.chance.index_of(&others)].clone());
-        match (self.chance.between(0, 5), other) {
+        match (kind, other) {
             (0 | 1, Some(other)) => self.switch_to_site_of(leader, &other),
             (2, Some(other)) if !self.state.settings.is_strict() => {
                 self.remove_healthy(&leader, &other)

@@ -491,9 +491,12 @@ impl Sim {
             Source::Exploration(_) => now.0.is_multiple_of(250_000_000),
             _ => self.chance.once_in(5),
         };
+        self.sites.silence += STEP;
+        self.sites.longest_silence = self.sites.longest_silence.max(self.sites.silence);
         if !due {
             return;
         }
+        self.sites.silence = Duration::ZERO;
         let connected = self.machines.iter().filter(|(_, machine)| machine.connected(now));
         let reports: Vec<(MemberName, PeerReport)> = connected
             .filter_map(|(name, machine)| {

@@ -26,6 +26,9 @@ pub(super) struct Sites {
     pub are_drawn: bool,
     /// No member is added, so that small layouts last until the end.
     pub stay_small: bool,
+    /// The time since statuses were last delivered, and the longest such time during an everyday command.
+    pub silence: std::time::Duration,
+    pub longest_silence: std::time::Duration,
     /// The sites that an operator has named, or whose leader could not admit clients, since the cluster was last at rest.
     named: BTreeSet<&'static str>,
 }
