@@ -14,6 +14,8 @@ use super::promise::Beat;
 const REPEAT: Duration = Duration::from_millis(25);
 /// A guard is steady when it has answered each beat in time for this long.
 const STEADY_AFTER: Duration = Duration::from_secs(2);
+/// The same for a guard that has answered all beats of a new leader.
+const STEADY_FROM_THE_START: Duration = Duration::from_millis(750);
 /// For this time after a needless suspension, or after a second early election, promises are twice as long.
 const CAUTION: Duration = Duration::from_secs(600);
 /// A supporter must have listened this often without a stall of its own, before it takes the leader for silent.
@@ -48,6 +50,8 @@ pub(super) struct Rounds {
     pub names: BTreeSet<MemberName>,
     peers: BTreeMap<MemberName, Peer>,
     began: BootInstant,
+    /// When this member sent its first beat as the leader.
+    first_began: Option<BootInstant>,
     /// The promise of this round's first beat.
     promised: Duration,
     repeated: BootInstant,
@@ -78,6 +82,7 @@ impl Rounds {
     /// Called while this member does not lead.
     pub fn forget(&mut self) {
         self.peers.clear();
+        self.first_began = None;
     }
 
     /// A longer promise counts only from the round that asks for it, because the previous one runs out until then.
@@ -100,6 +105,7 @@ impl Rounds {
         }
         if now >= self.next_round(now) {
             (self.began, self.repeated, self.promised) = (now, now, self.promise(now));
+            self.first_began.get_or_insert(now);
             return self.names.iter().cloned().collect();
         }
         if now < self.repeated + REPEAT {
@@ -146,8 +152,11 @@ impl Rounds {
     }
 
     pub fn steady(&self, now: BootInstant) -> BTreeSet<MemberName> {
+        let first_was_due = self.first_began.map(|began| began + self.pace.promise / 7);
+        let needed =
+            |since| if Some(since) <= first_was_due { STEADY_FROM_THE_START } else { STEADY_AFTER };
         let is_steady =
-            |peer: &Peer| peer.in_time_since.is_some_and(|it| now.since(it) >= STEADY_AFTER);
+            |peer: &Peer| peer.in_time_since.is_some_and(|it| now.since(it) >= needed(it));
         self.peers
             .iter()
             .filter(|(_, peer)| is_steady(peer))
@@ -217,6 +226,23 @@ mod tests {
                 listener.silent_epoch().is_some()
             });
             assert_eq!(silent, Some(expected));
+        }
+    }
+
+    #[test]
+    fn a_guard_that_answers_from_the_first_beat_is_steady_sooner() {
+        let [promise, longest_promise, forget_after] = [700, 2500, 5000].map(Duration::from_millis);
+        let pace = Pace { promise, longest_promise, forget_after };
+        for (answers_from, expected) in [(1000, 1750), (1200, 3200)] {
+            let mut rounds = Rounds { pace, names: ["b".into()].into(), ..Rounds::default() };
+            let steady_at = (1000..4000).find(|&ms| {
+                for name in rounds.due(at(ms)).into_iter().filter(|_| ms >= answers_from) {
+                    let beat = Beat { epoch: Epoch(1), renewals: 1, sent: at(ms), promise };
+                    rounds.answered(&name, Incarnation(1), &beat, at(ms));
+                }
+                !rounds.steady(at(ms)).is_empty()
+            });
+            assert_eq!(steady_at, Some(expected));
         }
     }
 

@@ -49,7 +49,10 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
         // If only the beats are lost, a renewal without supporters prevents the suspension.
         Some(sent) if support::must_end(view) => sent + LATE_PAUSE,
         Some(sent) if view.lease.own_renewal && has_extended_deadline(view, record, sent) => {
-            sent + view.timings.renew_every
+            // Until a renewal names the supporters, a failover would wait for the lease.
+            let begins_support =
+                view.state.support_terms().is_none() && support::terms(view, record).is_some();
+            sent + view.timings.renew_every / if begins_support { 5 } else { 1 }
         }
         // The renewal was lost or is still pending. Try again soon with a new nonce.
         Some(sent) => sent + view.timings.rpc_timeout,
