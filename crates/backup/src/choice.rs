@@ -64,6 +64,14 @@ impl Planner<'_> {
         )))
     }
 
+    /// Positions cannot be compared across a restore, which moves them back.
+    pub fn require_timeline(&self, chosen: &Offer<'_>, present: Timeline) -> Result<()> {
+        if chosen.newest_timeline >= present {
+            return Ok(());
+        }
+        self.refuse_loss(chosen, &format!("the cluster has continued on timeline {present}"))
+    }
+
     /// Fails if the cluster's log says that the other store has WAL up to a later position.
     pub fn require_wal_until(&self, chosen: &Offer<'_>, archived: Lsn) -> Result<()> {
         if self.request.undo || chosen.plan.reach.end >= archived {

@@ -169,8 +169,11 @@ impl<'a> PrivateRestore<'a> {
         let (backup, data_dir) = (store::configured(config)?, &config.postgresql.data_dir);
         let planner = Planner { install: &install, data_dir, request, accept_gap: "--accept-gap" };
         let stores = choice::named(backup, &sources.store)?;
-        let offer =
-            choice::offers(&stores, |store| sources.offer(&planner, store)).await?.remove(0);
+        let mut offers = choice::offers(&stores, |store| sources.offer(&planner, store)).await?;
+        let (has_failed_store, offer) = (offers.len() < stores.len(), offers.remove(0));
+        if let Some(present) = sources.own_history.iter().max().filter(|_| has_failed_store) {
+            planner.require_timeline(&offer, *present)?;
+        }
         // No data is replaced, so the user who names a store gets what that store has.
         if let Some(archived) = sources.archived_until.values().max().filter(|_| stores.len() > 1) {
             planner.require_wal_until(&offer, *archived)?;

@@ -116,6 +116,12 @@ async fn a_silent_store_delays_nothing_and_catches_up() -> Result<()> {
     cluster.check_logs()
 }
 
+/// Changes the permissions of the WAL in this directory.
+fn set_mode(cluster: &Cluster, store: &str, mode: &str) -> Result<()> {
+    let archive = cluster.test_env.dir.join(store).join("archive");
+    printed(std::process::Command::new("chmod").args(["-R", mode]).arg(archive)).map(drop)
+}
+
 /// Replaces the section `backup`, and restarts the agents.
 fn configure_stores(cluster: &mut Cluster, dirs: &[&str]) -> Result<()> {
     let path = |dir| format!("destination_path: {}", cluster.test_env.dir.join(dir).display());
@@ -146,12 +152,7 @@ async fn stores_are_added_exchanged_outdated_and_removed() -> Result<()> {
     );
 
     // The second store can still be read, but accepts no WAL.
-    let set_mode = |mode| {
-        printed(
-            std::process::Command::new("chmod").args(["-R", mode]).arg(root.join("store/archive")),
-        )
-    };
-    set_mode("a-w")?;
+    set_mode(&cluster, "store", "a-w")?;
     insert_in_segments(&cluster, 2..=20).await?;
     let refusal = cluster
         .howdah(&["restore", "--latest", "--store", "second", "--dry-run"])
@@ -172,7 +173,7 @@ async fn stores_are_added_exchanged_outdated_and_removed() -> Result<()> {
         .args(["--stanza", after["archive"].as_str().unwrap_or_default()]);
     printed(expire.args(["--repo1-retention-full=1", "expire"]))?;
     std::fs::rename(root.join("away"), root.join("store"))?;
-    set_mode("u+w")?;
+    set_mode(&cluster, "store", "u+w")?;
     wait_for("a full backup after the gap", || async {
         let second = backups::list(&cluster)?["second"].take();
         let newest = &second["backups"][1];
@@ -193,5 +194,27 @@ async fn stores_are_added_exchanged_outdated_and_removed() -> Result<()> {
         backed_up(&cluster).await?.get("second").is_none()
             && files(&root.join("other"), "*")?.len() == count
     );
+    cluster.check_logs()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_that_has_missed_a_restore_does_not_have_the_latest_data() -> Result<()> {
+    let mut cluster = with_little_wal("missed", 1)?;
+    start(&mut cluster, &[]).await?;
+    configure_stores(&mut cluster, &["store", "other"])?;
+    backed_up(&cluster).await?;
+    insert(&cluster, 1).await?;
+    sql(&cluster, "SELECT pg_create_restore_point('p')").await?;
+    insert_in_segments(&cluster, 2..=30).await?;
+    until_archived(&cluster, 1).await?;
+    let root = &cluster.test_env.dir;
+    set_mode(&cluster, "other", "a-w")?;
+    restore(&cluster, &["--to-name", "p"], "1").await?;
+    std::fs::rename(root.join("store"), root.join("away"))?;
+    let refusal = query_private_server(&cluster, &["--latest"], ROWS)
+        .err()
+        .context("the abandoned history is restored")?;
+    ensure!(format!("{refusal:#}").contains("continued on timeline"), "{refusal:#}");
+    set_mode(&cluster, "other", "u+w")?;
     cluster.check_logs()
 }
