@@ -125,9 +125,11 @@ async fn target_ballot(
     };
     let missing =
         || RequestError::Failed(format!("{to} did not receive the last WAL, up to {end}"));
-    context
-        .node
-        .wait_until(context.node.timings().target_catch_up, ballot)
-        .await
-        .ok_or_else(missing)
+    // No client can write meanwhile, so the leader does not wait for a target that has become unreachable.
+    let outcome = |view: &ClusterView<'_>| match view.recent_status(to) {
+        Some(_) => ballot(view).map(Some),
+        None => Some(None),
+    };
+    let limit = context.node.timings().target_catch_up;
+    context.node.wait_until(limit, outcome).await.flatten().ok_or_else(missing)
 }

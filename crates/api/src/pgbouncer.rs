@@ -189,6 +189,10 @@ impl PgBouncer {
         };
         match &result {
             Ok(()) => tracing::info!(pgbouncer = self.address, "paused PgBouncer"),
+            Err(SessionError::TimedOut(limit)) => tracing::warn!(
+                pgbouncer = self.address,
+                "PgBouncer has not paused within {limit:?}; its open transactions will get an error"
+            ),
             Err(why) => tracing::warn!(pgbouncer = self.address, "cannot pause PgBouncer: {why}"),
         }
         self.set(State::Paused(epoch));
