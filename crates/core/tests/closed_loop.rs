@@ -392,6 +392,12 @@ fn each_layout_keeps_both_promises_and_runs_everyday_commands() {
     check_commits(&totals);
 }
 
+/// In this run, a full disk keeps the standby leader from recording the origin of its data.
+#[test]
+fn a_standby_leader_that_fails_before_its_promotion_is_elected() {
+    assert_eq!(Sim::with_drawn_layout(12816).run().unwrap().exception, None);
+}
+
 #[test]
 fn a_standby_cluster_follows_its_source_and_is_promoted() {
     let Totals { situations, .. } = run_seeds(|seed| {

@@ -14,7 +14,7 @@ use crate::cluster::{
     Verdict,
 };
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::{V0_1_0, V0_3_0, V0_4_0, Versioned};
+use crate::level::{V0_1_0, V0_3_0, V0_4_0, V0_5_0, Versioned};
 
 /// Ends the epoch and starts an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,7 +148,14 @@ fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) 
         };
         change.to == *member && ballot.position.timeline == timeline && is_same
     });
-    has_provided || state.members.len() == 1
+    // A standby leader can fail between the log's decision and the start of its timeline.
+    let was_promoted = last_start.is_none()
+        && state.feature_level >= V0_5_0
+        && state.changes.front().is_some_and(|change| {
+            change.to == *member
+                && change.reason == ChangeReason::Bootstrap { position: ballot.position }
+        });
+    has_provided || was_promoted || state.members.len() == 1
 }
 
 /// Determines the winner of an election.
