@@ -8,7 +8,8 @@ use howdah_tests::backups::{self, S3, backed_up};
 use howdah_tests::cluster::printed;
 use howdah_tests::process::status_line;
 use howdah_tests::seeded_rng::number;
-use howdah_tests::{Cluster, Options, check_speed, wait_for};
+use howdah_tests::test_env::PATIENCE;
+use howdah_tests::{Cluster, Options, check_speed, wait_for, wait_up_to};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -30,7 +31,9 @@ fn with_little_wal(test: &str, members: u16) -> Result<Cluster> {
 /// Waits until this store has all commits up to now.
 async fn until_archived(cluster: &Cluster, store: usize) -> Result<()> {
     let end: u64 = sql(cluster, "SELECT pg_current_wal_lsn() - '0/0'").await?.parse()?;
-    wait_for("the archive", || async {
+    // A store must catch up faster than it has fallen behind.
+    let limit = PATIENCE.max(Duration::from_secs(number("SILENCE_S").unwrap_or(0)));
+    wait_up_to("the archive", limit, || async {
         let request = BackupsRequest { tasks_only: true };
         let first = cluster.client(cluster.leader().await?)?.backups(request).await?.into_inner();
         let archived = [first.archived_lsn, first.second.context("no second store")?.archived_lsn];

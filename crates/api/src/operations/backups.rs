@@ -45,10 +45,11 @@ pub(crate) async fn run<P: Perform<Error = OperationError>>(
 pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsResponse, Status> {
     let config = node.configured();
     let first = store::configured(&config).map_err(refused)?;
+    // The tasks are read first, so that the listing shows the result of each task that has ended.
+    let (state, facts) = (node.state(), node.with_view(|view| view.backup_facts()));
     let of_second =
         async { Some(Box::new(list_store(node, first.second.as_ref()?, tasks_only).await)) };
     let (response, second) = tokio::join!(list_store(node, first, tasks_only), of_second);
-    let (state, facts) = (node.state(), node.with_view(|view| view.backup_facts()));
     let backups = &state.backups;
     let tasks = backups.results.iter().map(|ended| with_store(ended.into(), &ended.run, &state));
     let running = backups
