@@ -43,6 +43,7 @@ pub fn install(cluster: &Cluster, pgbackrest: &str) -> Result<PathBuf> {
     let script = format!(
         r#"#!/bin/sh
 for word; do
+  [ "$word" != help ] || break
   while [ -e "{0}/hold.$word" ]; do sleep 0.05; done
 done
 case $1 in --config=*/second/*) ;; *) [ "$2" = server ] || [ ! -e "{0}/silence" ] || flock -s "{0}/silence" true ;; esac
