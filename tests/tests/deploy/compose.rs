@@ -158,6 +158,32 @@ async fn the_short_file_survives_a_killed_leader_and_a_failure_of_dns() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn further_files_add_a_second_store_and_pgbouncer() -> Result<()> {
+    let Some(docker) = Docker::new("compose")? else { return Ok(()) };
+    docker.run(&format!(
+        r#"cp -r "$CHECKOUT/deploy/compose/." . && {ISOLATE}
+        sed -i 's/^    restart:/    dns: 127.0.0.1\n&/' pgbouncer.yaml
+        echo 'volumes: {{ far: {{}} }}' >>second-store.yaml; echo '"postgres" "secret"' >userlist.txt; chmod -R a+rX .
+        printf '%s\n' COMPOSE_FILE=compose.yaml:second-store.yaml:pgbouncer.yaml HOWDAH_SECOND_STORE=far POSTGRES_PASSWORD=secret >.env
+        compose up -d"#
+    ))?;
+    docker.healthy(5).await?;
+    docker
+        .eventually(
+            "docker exec $P-n1 howdah backup list -o json | jq '.second.backups[].type'",
+            "full",
+        )
+        .await?;
+    docker.run(
+        "echo 'SELECT txid_current()' |
+            compose exec -T pgbouncer pgbench -n -f - -c 4 -R 50 -T 15 postgresql://postgres:secret@127.0.0.1:6432/postgres &
+        timeout 60 docker exec $P-n1 sh -c 'until howdah switchover --yes; do sleep 0.5; done'; wait $!",
+    )?;
+    docker.expect("compose logs proxy", "paused PgBouncer")?;
+    docker.passed()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn patroni_with_two_ports() -> Result<()> {
     let login = "user=postgres password=postgres_password dbname=eda_backend";
     let Some(it) = Deployment::up("patroni-two-ports", login).await? else { return Ok(()) };
