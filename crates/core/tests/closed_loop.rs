@@ -398,6 +398,12 @@ fn a_standby_leader_that_fails_before_its_promotion_is_elected() {
     assert_eq!(Sim::with_drawn_layout(12816).run().unwrap().exception, None);
 }
 
+/// In this run, the standby leader regains its role after it has failed to follow its successor.
+#[test]
+fn a_failed_change_of_the_upstream_server_is_undone() {
+    Sim::with_drawn_layout(14102).run().unwrap();
+}
+
 #[test]
 fn a_standby_cluster_follows_its_source_and_is_promoted() {
     let Totals { situations, .. } = run_seeds(|seed| {

@@ -331,6 +331,10 @@ impl Postgres {
     }
 
     pub fn job_failed(&mut self, job: Job, why: Diagnostic, now: BootInstant) {
+        // The files may already name the new upstream server, so even a return to the previous one must write them again.
+        if job == Job::Follow {
+            self.server.following = None;
+        }
         let count = match &self.failed {
             _ if job == Job::Clone => self.copies.failed + 1,
             Some(failed) if failed.job == job => failed.count + 1,
