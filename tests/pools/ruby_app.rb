@@ -13,7 +13,7 @@ def write(connection, row, deadline = Time.now + 60)
   connection ||= PG.connect(DSN)
   connection.exec_params('INSERT INTO t VALUES ($1) ON CONFLICT DO NOTHING', [row])
   connection
-rescue PG::ConnectionBad, PG::UnableToSend, PG::ConnectionException, PG::OperatorIntervention
+rescue PG::ConnectionBad, PG::UnableToSend, PG::ConnectionException, PG::OperatorIntervention, IOError
   raise if Time.now > deadline
 
   connection&.close
