@@ -54,8 +54,10 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
 
     fn start_router(&self) -> Result<Option<Router>> {
         let haproxy = Haproxy::start(&self.cluster, None)?.context("HAProxy is not installed")?;
+        // Until its first health checks, HAProxy also forwards to the standbys.
         let dsn = format!(
-            "host=127.0.0.1 port={} dbname=postgres user=tester connect_timeout=2",
+            "host=127.0.0.1 port={} dbname=postgres user=tester connect_timeout=2 \
+             target_session_attrs=read-write",
             haproxy.write
         );
         Ok(Some(Router { _program: Box::new(haproxy), dsn }))
