@@ -12,7 +12,13 @@ async def write(pool: "asyncpg.Pool[asyncpg.Record]", row: int) -> None:
     deadline = time.monotonic() + 60
     while True:
         try:
-            await pool.execute("INSERT INTO t VALUES ($1) ON CONFLICT DO NOTHING", row)
+            async with pool.acquire() as session:
+                try:
+                    await session.execute("INSERT INTO t VALUES ($1) ON CONFLICT DO NOTHING", row)
+                except asyncpg.InternalClientError:
+                    # Otherwise, the pool never replaces this connection.
+                    session.terminate()
+                    raise
             return
         except (
             OSError,
