@@ -14,7 +14,9 @@ async def write(pool: "asyncpg.Pool[asyncpg.Record]", row: int) -> None:
         try:
             async with pool.acquire() as session:
                 try:
-                    await session.execute("INSERT INTO t VALUES ($1) ON CONFLICT DO NOTHING", row)
+                    await session.execute(
+                        "INSERT INTO t VALUES ($1) ON CONFLICT DO NOTHING", row
+                    )
                 except asyncpg.InternalClientError:
                     # Otherwise, the pool never replaces this connection.
                     session.terminate()
