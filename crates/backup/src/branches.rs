@@ -9,7 +9,7 @@
 
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::recovery::TIMELINES_SKIPPED;
-use howdah_core::{Timeline, WallTime};
+use howdah_core::{HistoryEntry, Timeline, WallTime};
 use howdah_postgres::history;
 
 use crate::{BackupError, Contents, Engine, Result};
@@ -98,24 +98,33 @@ impl Branch {
         contents: &Contents,
         time: WallTime,
     ) -> Result<Option<Timeline>> {
-        let mut child = self.path.timeline;
+        for (fork, previous) in self.recoveries_after(engine, contents, time).await? {
+            let other = Self::of(engine, contents, previous).await?.path;
+            if previous > fork.timeline || contents.catalog.reach(&other, fork.end).end > fork.end {
+                return Ok(Some(previous));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The recoveries in this branch after `time`, newest first. Each has the point from which the survivors continued, and the
+    /// timeline that was current in the archive until then.
+    pub async fn recoveries_after(
+        &self,
+        engine: &impl Engine,
+        contents: &Contents,
+        time: WallTime,
+    ) -> Result<Vec<(HistoryEntry, Timeline)>> {
+        let (mut child, mut found) = (self.path.timeline, Vec::new());
         for parent in self.path.ancestors.iter().rev() {
             let is_after_gap = child.0.saturating_sub(parent.timeline.0) > TIMELINES_SKIPPED;
             if is_after_gap && contents.history_files.contains(&child) {
                 let mark = Restored::last_in(&engine.history_file(child).await?, RECOVERY_MARK);
-                if let Some(Restored { previous, .. }) =
-                    mark.filter(|it| it.at > time && it.previous < child)
-                {
-                    let other = Self::of(engine, contents, previous).await?.path;
-                    if previous > parent.timeline
-                        || contents.catalog.reach(&other, parent.end).end > parent.end
-                    {
-                        return Ok(Some(previous));
-                    }
-                }
+                let mark = mark.filter(|mark| mark.at > time && mark.previous < child);
+                found.extend(mark.map(|mark| (*parent, mark.previous)));
             }
             child = parent.timeline;
         }
-        Ok(None)
+        Ok(found)
     }
 }

@@ -82,15 +82,27 @@ impl Planner<'_> {
 }
 
 impl Offer<'_> {
-    /// Unless the WAL is known to reach the target, more WAL is better.
+    /// A newer timeline is better, and then a later commit before a target time. Unless the WAL is known to reach the target,
+    /// more WAL is better, too.
     fn rank(&self) -> impl Ord + use<> {
-        let reaches_target = match self.plan.target {
-            Target::Time(_) => self.forecast.last_commit.is_some(),
-            Target::Lsn(lsn) => lsn < self.plan.reach.end,
-            Target::Name(_) | Target::Latest => false,
+        let (plan, flawless) = (&self.plan, self.plan.backup.flaw.is_none());
+        let unless_reached = |is_reached, end| if is_reached { Lsn(u64::MAX) } else { end };
+        let Target::Time(_) = plan.target else {
+            let is_reached = matches!(plan.target, Target::Lsn(lsn) if lsn < plan.reach.end);
+            return (
+                self.newest_timeline,
+                None,
+                unless_reached(is_reached, plan.reach.end),
+                flawless,
+            );
         };
-        let end = if reaches_target { Lsn(u64::MAX) } else { self.plan.reach.end };
-        (self.newest_timeline, end, self.plan.backup.flaw.is_none())
+        // WAL from after a recovery passes the target, even if the store lacks the last commits of the lost leader.
+        let (timeline, end) = match plan.later_recovery {
+            Some(fork) => (fork.timeline, fork.end.min(plan.reach.end)),
+            None => (plan.path.timeline, plan.reach.end),
+        };
+        let last_commit = self.forecast.last_commit;
+        (timeline, last_commit, unless_reached(last_commit.is_some(), end), flawless)
     }
 }
 

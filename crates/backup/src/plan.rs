@@ -3,7 +3,7 @@
 use howdah_core::cluster::backup::catalog::{Backup, Flaw, Reach};
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{RestorePlan, Target};
-use howdah_core::{Lsn, WallTime};
+use howdah_core::{HistoryEntry, Lsn, WallTime};
 
 use crate::branches::Branch;
 use crate::{BackupError, Contents, Engine, Result, file_name};
@@ -33,6 +33,9 @@ pub struct Plan {
     pub path: WalPath,
     pub backup: Backup,
     pub reach: Reach,
+    /// Set if `howdah recover` was run after the target time: the point from which the survivors continued. Another store
+    /// can have commits of the lost leader beyond this point.
+    pub later_recovery: Option<HistoryEntry>,
 }
 
 /// `accept_gap` is how the user sets that field of the request.
@@ -42,14 +45,17 @@ pub async fn plan(
     request: Request,
     accept_gap: &str,
 ) -> Result<Plan> {
-    let mut branch = Branch::newest(engine, contents).await?;
+    let (mut branch, mut later_recovery) = (Branch::newest(engine, contents).await?, None);
     if request.undo {
         let restored = branch
             .restored
             .ok_or_else(|| BackupError("the cluster was never restored".to_owned()))?;
         branch = Branch::of(engine, contents, restored.previous).await?;
     } else if let Target::Time(micros) = request.target {
-        branch = branch.at(engine, contents, WallTime(micros / 1000)).await?;
+        let time = WallTime(micros / 1000);
+        branch = branch.at(engine, contents, time).await?;
+        let mut recoveries = branch.recoveries_after(engine, contents, time).await?;
+        later_recovery = recoveries.pop().map(|(fork, _)| fork);
     }
     let path = branch.path;
     let backup = choose_backup(contents, &path, &request)?.clone();
@@ -60,7 +66,7 @@ pub async fn plan(
             file_name(gap, path.segment_size)
         )));
     }
-    Ok(Plan { target, path, backup, reach })
+    Ok(Plan { target, path, backup, reach, later_recovery })
 }
 
 fn choose_backup<'a>(

@@ -221,3 +221,35 @@ async fn a_store_that_has_missed_a_restore_does_not_have_the_latest_data() -> Re
     set_mode(&cluster, "other", "u+w")?;
     cluster.check_logs()
 }
+
+/// Only the second store gets the last commits of the lost leader, and the survivor cannot read that store during the recovery.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_before_a_recovery_is_restored_from_the_store_that_has_the_lost_commits()
+-> Result<()> {
+    let mut cluster = with_little_wal("forked", 2)?;
+    let root = cluster.test_env.dir.clone();
+    let second = format!("second: {{ destination_path: {} }}", root.join("other").display());
+    start(&mut cluster, &[&second, "archive_timeout: 2s"]).await?;
+    let lost = cluster.settle().await?;
+    insert(&cluster, 1).await?;
+    until_archived(&cluster, 0).await?;
+    set_mode(&cluster, "store", "a-w")?;
+    cluster.members[1 - lost].kill_processes();
+    let time = insert(&cluster, 2).await?;
+    insert(&cluster, 3).await?;
+    until_archived(&cluster, 1).await?;
+    cluster.members[lost].kill_processes();
+    set_mode(&cluster, "store", "u+w")?;
+    std::fs::rename(root.join("other"), root.join("away"))?;
+
+    cluster.start(1 - lost)?;
+    let recover = ["recover", "--yes", "--lost", &cluster.members[lost].name];
+    wait_for("the recovery", || async { cluster.howdah(&recover) }).await?;
+    insert(&cluster, 4).await?;
+    until_archived(&cluster, 0).await?;
+    ensure!(sql(&cluster, ROWS).await? == "1 4");
+    std::fs::rename(root.join("away"), root.join("other"))?;
+    cluster.howdah(&["restore", "--yes", "--at", &time])?;
+    ensure!(sql(&cluster, ROWS).await? == "1 2");
+    cluster.check_logs()
+}

@@ -70,7 +70,7 @@ pub struct RestoreArgs {
     /// Backup to begin with (default: the newest one before the target)
     #[arg(long, value_name = "LABEL")]
     pub from: Option<String>,
-    /// With two stores: the one to read (default: the first one that reaches the target)
+    /// With two stores: the one to read (default: the one with the most commits before the target)
     #[arg(long, value_name = "STORE", value_parser = ["first", "second"], conflicts_with_all = ["cancel", "discard"])]
     pub store: Option<String>,
     /// With --to-dir: read a bucket with versions as it was at this time, for example before the archive was deleted
