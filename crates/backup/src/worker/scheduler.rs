@@ -131,6 +131,11 @@ impl Worker {
         let all_fail = !backups.archives().any(|archive| view.store_works(archive));
         let usable = open.filter(|(archive, _)| all_fail || view.store_works(archive));
         let (archive, due) = schedule::next(backups, usable, at).filter(|_| is_permitted)?;
+        // A further attempt would fail at once, and none would be left when the store accepts WAL again.
+        let facts = view.store_facts(view.me, &archive.destination);
+        if due.attempt > 1 && facts.is_some_and(|facts| facts.archive_error.is_some()) {
+            return None;
+        }
         let config = self.config.stores().find(|store| store.destination == archive.destination)?;
         let runner =
             choose_runner(view, config, self.node.config.tls.is_some(), (&due.task, due.attempt))?;
