@@ -112,10 +112,13 @@ async fn find_end(
     if !is_beyond {
         return Ok(End { segment, last_commit });
     }
-    let end = if plan.reach.gap.is_some() { "has a gap" } else { "ends" };
+    let (end, options) = match plan.reach.gap {
+        Some(_) => ("has a gap", "--latest --accept-gap"),
+        None => ("ends", "--latest"),
+    };
     let last = last_commit.map(|at| format!(", after a commit at {}", timestamp(at)));
     Err(BackupError(format!(
-        "the archive {end} before this target{}; choose an earlier one, or --latest",
+        "the archive {end} before this target{}; choose an earlier one, or {options}",
         last.unwrap_or_default()
     )))
 }

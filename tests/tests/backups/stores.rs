@@ -73,7 +73,7 @@ async fn an_s3_server_that_hangs_fails_or_returns_damaged_objects_loses_nothing(
     drop(s3);
     insert(&cluster, 3).await?;
     let text = refusal(&cluster, &["backup", "list"])?;
-    ensure!(text.contains("Store error"), "{text}");
+    ensure!(text.contains("Store error") && text.contains("the store cannot be read"), "{text}");
     let s3 = S3::start(&cluster).await?;
     use_all_commands(&cluster, &s3.bucket).await?;
     ensure!(fs::read(&files(&s3.bucket, "*/backup.info")?[0])?.starts_with(b"Salted__"));

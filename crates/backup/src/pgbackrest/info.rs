@@ -16,6 +16,8 @@ use crate::{BackupError, Contents, Result, Tablespace};
 
 /// The codes of the status if the archive is readable: it has backups, or none yet.
 const READABLE: [u32; 2] = [0, 2];
+/// The code of the status if the store answers, but has no directory for the archive.
+const MISSING: u32 = 1;
 const DEFAULT_SEGMENT_SIZE: u64 = 16 << 20;
 /// The keys of annotations. With the second, the errors of a backup concern only files that have no pages.
 pub(super) const FAILED_VERIFICATION: &str = "failed-verification";
@@ -93,9 +95,14 @@ pub(super) fn stanza(json: &str) -> Result<Stanza> {
     // The text of an error can quote any bytes, and pgBackRest does not escape all of them.
     let json = json.replace(char::is_control, " ");
     let stanza = serde_json::from_str::<Vec<Stanza>>(&json).map_err(unexpected)?.pop();
-    let stanza =
-        stanza.ok_or_else(|| BackupError("the store does not have the archive".to_owned()))?;
+    let missing = || {
+        let text = "the store does not have the archive; mount its volume or, if the archive is lost, set another \
+                    destination_path";
+        BackupError(text.to_owned())
+    };
+    let stanza = stanza.ok_or_else(missing)?;
     match stanza.repo.iter().find(|repo| !READABLE.contains(&repo.status.code)) {
+        Some(repo) if repo.status.code == MISSING => Err(missing()),
         Some(repo) => Err(BackupError(super::messages::cause(&repo.status.message))),
         None => Ok(stanza),
     }
@@ -205,6 +212,13 @@ mod tests {
         ] {
             assert_eq!(zone_for_label_after(previous, now), zone);
         }
+    }
+
+    #[test]
+    fn an_empty_store_is_reported_with_its_remedy() {
+        let json = r#"[{"archive":[],"backup":[],"db":[],"repo":[{"status":{"code":1,"message":"missing stanza path"}}]}]"#;
+        let why = stanza(json).err().unwrap().0;
+        assert!(why.contains("set another destination_path"), "{why}");
     }
 
     #[test]

@@ -237,6 +237,14 @@ impl BackupsView {
         )
     }
 
+    fn recoverable(&self) -> String {
+        match (&self.store_error, &self.recoverable_since) {
+            (Some(_), _) => "unknown, because the store cannot be read".to_owned(),
+            (None, Some(at)) => format!("since {at}"),
+            (None, None) => "no".to_owned(),
+        }
+    }
+
     fn text_of_store(&self, tasks: &[TaskView]) -> String {
         let last_task = tasks
             .iter()
@@ -258,14 +266,7 @@ impl BackupsView {
                         "nothing is archived yet; see `howdah doctor`".to_owned()
                     })),
                 ),
-                (
-                    "Recoverable",
-                    Some(
-                        self.recoverable_since
-                            .as_ref()
-                            .map_or("no".to_owned(), |at| format!("since {at}")),
-                    ),
-                ),
+                ("Recoverable", Some(self.recoverable())),
                 ("Next backup", self.next_backup.clone()),
                 ("Last task", last_task.map(TaskView::sentence)),
                 ("Previous data", (!self.previous_data_on.is_empty()).then_some(previous)),
