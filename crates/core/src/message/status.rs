@@ -52,8 +52,8 @@ impl Display for NotWritable {
             Self::StandbyCluster => f.write_str("this is a standby cluster, which accepts writes after `howdah promote`"),
             Self::NoMajority(voters) => write!(
                 f,
-                "only {} of {} voters are reachable, which is not a majority; start the others or, if they are lost \
-                 for good, run `howdah recover`",
+                "only {} of {} voters are reachable, which is not a majority; start the others or repair the \
+                 network, and run `howdah recover` only if they are lost for good",
                 voters.reachable, voters.total
             ),
             Self::Recovering(awaited) if awaited.is_empty() => {

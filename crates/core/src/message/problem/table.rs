@@ -33,9 +33,9 @@ problems! {
         /// See [No majority](troubleshooting.md#no-majority). `0 of 0` means that a new cluster waits for its members.
         NoMajority = "no_majority", Error, Problem::NoMajority { seen_from: name, reachable, total } => {
             "{name} can reach only {reachable} of {total} voters, which is not a majority; until a majority is \
-             reachable, the cluster has no primary",
-            "start the missing members, or repair the network between them; if they are lost for good, run \
-             `howdah recover`"
+             reachable, none of these members is the primary",
+            "start the missing members, or repair the network between them; if only the network has failed, the \
+             missing members may still accept writes, so run `howdah recover` only if they are lost for good"
         }
         /// [Replace](members.md#replace-a-machine) or [remove](members.md#remove-a-member) those that will not return.
         VotersMissing = "voters_missing", Warning, Problem::VotersMissing { reachable, total } => {
