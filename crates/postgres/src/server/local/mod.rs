@@ -13,6 +13,7 @@
 mod access;
 mod activity;
 mod archiver;
+mod arrivals;
 mod catch_up;
 mod check_results;
 mod config;

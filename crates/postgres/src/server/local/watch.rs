@@ -1,7 +1,8 @@
 //! Probes the server regularly, and immediately on request.
 //!
 //! The probes check two things. A new connection shows whether the postmaster
-//! still accepts connections, because existing sessions continue to work when it hangs. A query in
+//! still accepts connections, because existing sessions continue to work when it hangs. This connection
+//! is omitted while no client can be waiting; see [`Arrivals`]. A query in
 //! a session that is kept open reads the server's status, because opening a session costs
 //! PostgreSQL much more than the query. Every [`LOGIN_INTERVAL`], and after a failed probe,
 //! another session is opened, because only a new one shows a lock on a catalog or a lack of
@@ -19,6 +20,7 @@ use nix::unistd::Pid;
 use tokio::time::Instant;
 
 use super::activity::is_overloaded;
+use super::arrivals::Arrivals;
 use super::probe::NoStatus;
 use super::{Activity, Probes, Work};
 use crate::server::session::{DATABASES, Session, SessionError};
@@ -41,6 +43,8 @@ struct KeptSession {
     logged_in: Instant,
     /// When the postmaster last accepted a connection.
     accepted: Instant,
+    /// The postmaster's processes just before that connection.
+    arrivals: Arrivals,
 }
 
 impl KeptSession {
@@ -134,14 +138,18 @@ impl Probes {
         let mut old = kept.take().filter(|kept| kept.postmaster == postmaster && may_stay);
         if let Some(old) = old.take_if(|kept| !kept.needs_login()) {
             // Each connection starts a process, which costs more than the rest of the probe.
-            let is_due = old.accepted.elapsed() >= self.context.timings().probe_every * 3;
+            let is_due = old.accepted.elapsed() >= self.context.timings().probe_every * 3
+                && !old.arrivals.nobody_waits();
+            let (accepted, arrivals) = match is_due {
+                true => (Instant::now(), Arrivals::until_now(postmaster)),
+                false => (old.accepted, old.arrivals),
+            };
             let accepts =
                 async { if is_due { self.sessions.accepts(limit).await } else { Ok(()) } };
             let (accepts, seen) = tokio::join!(accepts, self.read_status(&old.session));
             match (accepts, seen) {
                 (Ok(()), Ok(seen)) => {
-                    let accepted = if is_due { Instant::now() } else { old.accepted };
-                    *kept = Some(KeptSession { accepted, ..old });
+                    *kept = Some(KeptSession { accepted, arrivals, ..old });
                     return Ok(seen);
                 }
                 // A new session would have the same result, only later.
@@ -154,6 +162,7 @@ impl Probes {
         // A session that has failed must free its connection, because the server may have no other one. One that stays open
         // must remain available to `make_way`, because the login can wait for a statement that waits for this session.
         self.sessions.lend(old.as_ref().map(|old| old.session.clone()));
+        let arrivals = Arrivals::until_now(postmaster);
         let (mut session, mut result) =
             self.open_and_probe(limit, old.as_ref().map(|old| &old.session)).await;
         // The status must remain current while PostgreSQL accepts no new session.
@@ -173,6 +182,7 @@ impl Probes {
             postmaster,
             logged_in: now,
             accepted: now,
+            arrivals,
         });
         result
     }
