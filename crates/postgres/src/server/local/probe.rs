@@ -109,9 +109,7 @@ impl Probes {
             // A lock on a catalog or a hanging disk can prevent new sessions. If the postmaster
             // still forks processes, it does not hang, and a restart would only make things worse.
             SessionError::TimedOut(after) if self.sessions.accepts(limit).await.is_ok() => {
-                let after_ms = after.as_millis().try_into().unwrap_or(u64::MAX);
-                let problem = Problem::SessionsBlocked { after_ms };
-                self.context.problems.set(Detector::SessionsBlocked, Some(problem));
+                self.report_blocked_sessions(after);
                 NoStatus::Alive
             }
             SessionError::TimedOut(_) => NoStatus::NoResponse,
@@ -130,6 +128,13 @@ impl Probes {
             }
         };
         (None, Err(result))
+    }
+
+    /// The next session that opens ends this problem.
+    pub(super) fn report_blocked_sessions(&self, waited: Duration) {
+        let after_ms = waited.as_millis().try_into().unwrap_or(u64::MAX);
+        let problem = Problem::SessionsBlocked { after_ms };
+        self.context.problems.set(Detector::SessionsBlocked, Some(problem));
     }
 
     /// Reads the server's status with this session, and maintains the slots.

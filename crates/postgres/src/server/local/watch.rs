@@ -78,6 +78,10 @@ impl Probes {
                     match self.probe_with_kept_session(postmaster.pid, &mut kept, limit).await {
                         Ok(seen) => ProbeResult::Answer(Box::new(seen)),
                         Err(NoStatus::NoResponse) if is_overloaded(postmaster.pid, limit).await => {
+                            // The processes that it starts may all hang, for example because they cannot write to the log.
+                            if failures > 0 {
+                                self.report_blocked_sessions(limit);
+                            }
                             ProbeResult::Alive
                         }
                         Err(NoStatus::NoResponse) => ProbeResult::NoResponse,
