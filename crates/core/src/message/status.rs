@@ -48,7 +48,7 @@ pub(crate) fn without_last_standby(name: &str, is_synchronous: bool) -> String {
 impl Display for NotWritable {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Self::NoData => f.write_str("the cluster has no data yet"),
+            Self::NoData => f.write_str("Howdah has not started a primary yet"),
             Self::StandbyCluster => f.write_str("this is a standby cluster, which accepts writes after `howdah promote`"),
             Self::NoMajority(voters) => write!(
                 f,

@@ -48,9 +48,10 @@ problems! {
             "writes are not possible: {reason}",
             "`howdah explain` and `howdah events` show the reason"
         }
-        /// A new cluster waits for all members in `raft.partner_addrs`.
+        /// A new cluster waits for all members in `raft.partner_addrs`. In a
+        /// [takeover](coming-from-patroni.md#let-howdah-start-postgresql), it also waits until the old servers have stopped.
         NotCreated = "not_created", Error, Problem::NotCreated(reason) => {
-            "writes are not possible: the cluster has no data yet ({reason})",
+            "Howdah has not started a primary yet ({reason})",
             "start all members; if they are running, run `howdah config check --running` on each"
         }
         /// See [Maintenance mode](operation.md#maintenance-mode).
