@@ -1,8 +1,9 @@
 //! The targets of `howdah restore`, and the ways back.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, Hold, backed_up};
-use howdah_tests::wait_for;
+use howdah_tests::cluster::printed;
+use howdah_tests::{Member, wait_for};
 
 use super::{ROWS, cluster_with, files, insert, restore, sql};
 use crate::ordinary::{refusal, superuser_gets};
@@ -24,6 +25,22 @@ async fn a_time_is_unambiguous_after_restores_and_no_timeline_is_used_twice() ->
     backed_up(&cluster).await?;
     ensure!(files(&backups::directory(&cluster), "*.history")?.len() == 4);
     cluster.howdah(&["backup", "verify"])?;
+    // The result names a member that had the data, and not the member that was asked.
+    let has_data = |member: &&Member| member.data.with_extension("diverged").exists();
+    let keeper = cluster.members.iter().find(has_data).context("no previous data")?;
+    let other = cluster
+        .members
+        .iter()
+        .find(|member| member.name != keeper.name)
+        .context("no other member")?;
+    let text = printed(cluster.command().args([
+        "--endpoint",
+        &other.control(),
+        "restore",
+        "--discard",
+        "--yes",
+    ]))?;
+    ensure!(text.contains(&format!("on {} is complete", keeper.name)), "{text}");
     cluster.check_logs()
 }
 

@@ -54,7 +54,11 @@ pub(super) async fn answer(
         }
         Some(Action::Discard(true)) if !request.dry_run => {
             let destination = backups::store_for_task(node, "")?.destination.clone();
-            let task = begin(Task::Discard, node.me.clone(), destination).await?;
+            // Each member deletes its own data, but messages name the runner of the task.
+            let facts = node.with_view(|view| view.backup_facts());
+            let with_data = facts.into_iter().find(|(_, facts)| facts.has_previous_data);
+            let runner = with_data.map_or_else(|| node.me.clone(), |(name, _)| name);
+            let task = begin(Task::Discard, runner, destination).await?;
             return Ok(RestoreResponse { plan: None, task: Some(task) });
         }
         _ => {
