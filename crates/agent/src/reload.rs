@@ -51,7 +51,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
         applied: reloadable_changes(&old, &new),
         needs_howdah_restart: old.values.changes_that_need_a_restart(&new.values),
         needs_restart: Vec::new(),
-        ignored: new.bootstrap.ignored_keys(&howdah_config::cluster::to_json(&postgres.state())),
+        ignored: new.bootstrap.ignored_edits(&old.bootstrap, &postgres.state()),
     };
     reloaded.ignored.extend(ignored_changes(&old, &new, &postgres.state()));
     let unused = postgres.configuration.edited_unused_files().into_iter();

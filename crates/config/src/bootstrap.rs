@@ -93,6 +93,19 @@ impl BootstrapConfig {
         };
         keys.map(written).collect()
     }
+
+    /// The [ignored keys](Self::ignored_keys) that someone has edited in the file. A value that the cluster once had, and
+    /// that is the same as `at_start`, has only been outdated by `howdah edit-config`.
+    pub fn ignored_edits(&self, at_start: &Self, state: &howdah_core::ClusterState) -> Vec<String> {
+        let differing = |settings: &Settings| self.ignored_keys(&cluster::shown(settings));
+        let edited = differing(&at_start.settings);
+        let mut keys = differing(&state.settings);
+        for version in &state.settings_history.versions {
+            let ignored_then = differing(&version.settings);
+            keys.retain(|key| edited.contains(key) || ignored_then.contains(key));
+        }
+        keys
+    }
 }
 
 pub(super) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {

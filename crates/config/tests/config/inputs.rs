@@ -4,6 +4,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use howdah_config::{Config, Sources};
+use howdah_core::cluster::settings_history::SettingsHistory;
 
 use super::{add_file, fixtures, messages, with_password_file};
 
@@ -276,5 +277,26 @@ fn bootstrap_settings_that_differ_from_the_cluster_are_reported() {
     for (yaml, keys) in cases {
         let warnings = expect(yaml, Fine).unwrap().check_cluster(Ok(&cluster));
         assert_eq!(warnings.iter().map(|warning| &warning.key).collect::<Vec<_>>(), keys, "{yaml}");
+    }
+}
+
+#[test]
+fn a_reload_names_edited_values_but_not_those_that_the_cluster_has_replaced() {
+    let file =
+        |ttl: u8| expect(&format!("bootstrap: {{dcs: {{ttl: {ttl}}}}}"), Fine).unwrap().bootstrap;
+    let mut state = howdah_core::ClusterState::default();
+    for ttl in [6, 7] {
+        state.settings = file(ttl).settings;
+        state.settings_history.versions.extend(SettingsHistory::default().all(&state.settings));
+    }
+    for (at_start, now, is_named) in
+        [(6, 6, false), (6, 7, false), (6, 8, true), (8, 8, true), (7, 6, true)]
+    {
+        let keys = file(now).ignored_edits(&file(at_start), &state);
+        assert_eq!(
+            keys,
+            Vec::from_iter(is_named.then_some("bootstrap.dcs.ttl")),
+            "{at_start} to {now}"
+        );
     }
 }
