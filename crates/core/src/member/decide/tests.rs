@@ -58,6 +58,18 @@ fn primary_without_a_known_status_is_killed_at_the_deadline() {
 }
 
 #[test]
+fn a_requested_restart_stops_a_server_that_has_given_no_status_for_ttl() {
+    let state = state();
+    for (is_requested, waited_ttls, stops) in [(true, 1, true), (true, 0, false), (false, 1, false)]
+    {
+        let mut view = view(&state, "n2", PgView::Starting);
+        view.local.restart = is_requested;
+        view.now = view.local.pg_since + view.timings.ttl * waited_ttls;
+        assert_eq!(decide(&view).actions.contains(&Action::StopToRestart), stops);
+    }
+}
+
+#[test]
 fn a_replacement_machine_does_not_release_the_lease_of_the_original() {
     let releases = |view: &View<'_>| decide(view).reason == Reason::ReleasesPreviousLease(Epoch(3));
     let mut state = state();
