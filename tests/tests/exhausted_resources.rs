@@ -35,6 +35,7 @@ async fn postgresql_is_overloaded_or_hangs() -> Result<()> {
         cluster,
         exhausted_connections_and_locked_catalogs_cause_no_restart,
         clients_that_wait_for_a_hanging_logger_are_reported,
+        a_deleted_socket_is_reported_until_a_restart,
         hanging_promotion_is_abandoned_and_another_member_leads
     );
     cluster.check_logs()
@@ -234,6 +235,17 @@ async fn clients_that_wait_for_a_hanging_logger_are_reported(cluster: &Cluster) 
     reported?;
     cluster.wait_for_no_problem(leader).await?;
     ensure!(member.postmaster()? == postmaster, "PostgreSQL was restarted");
+    Ok(())
+}
+
+async fn a_deleted_socket_is_reported_until_a_restart(cluster: &Cluster) -> Result<()> {
+    let leader = cluster.leader().await?;
+    let member = &cluster.members[leader];
+    std::fs::remove_dir_all(member.data.with_extension("sock"))?;
+    cluster.wait_for_problem(leader, "was deleted").await?;
+    cluster.howdah(&["restart", &member.name, "--yes"])?;
+    cluster.wait_for_no_problem(leader).await?;
+    ensure!(cluster.settle().await? == leader, "the leader has changed");
     Ok(())
 }
 

@@ -43,6 +43,10 @@ fn resolved(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
+pub(crate) fn file(dir: &Path, port: u16) -> PathBuf {
+    dir.join(format!(".s.PGSQL.{port}"))
+}
+
 pub fn lock_file(dir: &Path, port: u16) -> PathBuf {
     dir.join(format!(".s.PGSQL.{port}.lock"))
 }
@@ -59,16 +63,45 @@ fn is_taken(dir: &str, data_dir: &Path, port: u16) -> bool {
 /// Lets the agent use its own socket, whatever `unix_socket_permissions` says. Only its user can enter the directory.
 pub(crate) fn admit_owner(dir: &Path, port: u16) {
     use std::os::unix::fs::PermissionsExt as _;
-    let path = dir.join(format!(".s.PGSQL.{port}"));
+    let path = file(dir, port);
     if std::fs::metadata(&path).is_ok_and(|it| it.permissions().mode() & 0o200 == 0) {
         // The next probe tries again.
         let _ = std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700));
     }
 }
 
+/// Whether the socket is missing although its server accepts connections. A server that starts or stops may have no socket.
+pub(crate) fn was_deleted(socket: &Path, data_dir: &Path) -> bool {
+    let is_missing = || socket.try_exists().is_ok_and(|exists| !exists);
+    let is_ready = || {
+        let text = std::fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().map(str::trim).collect();
+        matches!(lines[..], [pid, .., "ready"] if Path::new("/proc").join(pid).exists())
+    };
+    // The server can finish its start between the first two checks.
+    is_missing() && is_ready() && is_missing()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_server_that_is_ready_must_have_a_socket() {
+        let data = tempfile::tempdir().unwrap();
+        let socket = file(data.path(), 5432);
+        let is_reported = |pid: u32, state: &str| {
+            let text = format!("{pid}\n/data\n17\n5432\n/sock\n*\n1 2\n{state:8}\n");
+            std::fs::write(data.path().join("postmaster.pid"), text).unwrap();
+            was_deleted(&socket, data.path())
+        };
+        let (running, ended) = (std::process::id(), u32::MAX);
+        assert!(is_reported(running, "ready"));
+        assert!(!is_reported(running, "starting") && !is_reported(running, "stopping"));
+        assert!(!is_reported(ended, "ready"));
+        std::fs::write(&socket, "").unwrap();
+        assert!(!is_reported(running, "ready"));
+    }
 
     #[test]
     fn directories_that_would_prevent_the_start_are_left_out() {

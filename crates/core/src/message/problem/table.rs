@@ -479,6 +479,11 @@ problems! {
             "howdah cannot open a session, so this member cannot take over ({cause})",
             "make sure that the roles in postgresql.authentication exist, may log in, and can connect to a database"
         }
+        /// Only a start of PostgreSQL creates the socket. Clients that use TCP or another socket are not affected.
+        SocketMissing = "socket_missing", ErrorOnLeader, Problem::SocketMissing(path) => {
+            "howdah cannot open a session, because PostgreSQL's socket {path} was deleted",
+            "run `howdah restart {member}`, and exclude the directory from jobs that delete old files"
+        }
         /// PostgreSQL sees the member's address instead of the client's. See [Permitted networks](proxy.md#permitted-networks).
         ProxyWidensAccess = "proxy_widens_access", Warning, Problem::ProxyWidensAccess(line) => {
             "through the proxy, the pg_hba line `{line}` applies to clients that PostgreSQL would reject or authenticate \

@@ -47,6 +47,8 @@ pub enum Problem {
         after_ms: u64,
     },
     LoginFails(Diagnostic),
+    /// The path of the socket through which the agent logs in.
+    SocketMissing(String),
     SuperuserLoginFails(Diagnostic),
     LeftOut(Refusals),
     FileErrors(Refusals),

@@ -123,11 +123,22 @@ impl Probes {
             // reports its exit.
             error => {
                 tracing::debug!(%error, "cannot connect to PostgreSQL");
-                sockets::admit_owner(&self.context.config.socket_dir, self.context.config.port);
+                self.check_socket();
                 NoStatus::Alive
             }
         };
         (None, Err(result))
+    }
+
+    /// Finds out whether the agent's socket is the reason for a failed connection.
+    fn check_socket(&self) {
+        let config = &self.context.config;
+        sockets::admit_owner(&config.socket_dir, config.port);
+        let socket = sockets::file(&config.socket_dir, config.port);
+        if sockets::was_deleted(&socket, &config.data_dir) {
+            let problem = Problem::SocketMissing(socket.display().to_string());
+            self.context.problems.set(Detector::SessionsBlocked, Some(problem));
+        }
     }
 
     /// The next session that opens ends this problem.

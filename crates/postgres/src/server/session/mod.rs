@@ -280,7 +280,7 @@ pub async fn accepts_connections(
     limit: Duration,
 ) -> Result<(), SessionError> {
     let asked = async {
-        let path = socket_dir.join(format!(".s.PGSQL.{port}"));
+        let path = crate::conf::sockets::file(socket_dir, port);
         let mut stream =
             tokio::net::UnixStream::connect(path).await.map_err(SessionError::Refused)?;
         let answered = async {
