@@ -20,6 +20,9 @@ pub struct ReloadArgs {
     /// Only members with this role
     #[arg(short, long, value_enum, default_value_t)]
     pub role: Role,
+    /// Accepted for compatibility with patronictl: the command never asks
+    #[arg(long, hide = true)]
+    pub force: bool,
 }
 
 /// The result for one member, for programs.
