@@ -167,7 +167,7 @@ impl Sources {
                 &dynamic.place,
                 "bootstrap.dcs",
                 what,
-                "remove that file if they are outdated",
+                "if these settings are outdated, remove patroni.dynamic.json",
             );
         }
         env::apply(&mut root, self, report);

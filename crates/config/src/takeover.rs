@@ -172,7 +172,7 @@ fn slots(config: &Config, running: &Running) -> Vec<Finding> {
         found.push(config.warning(
             KEY,
             &what,
-            "after the takeover, drop those of the members; add the others",
+            "after the takeover, drop the slots that are named after members; add any other slot to this key",
         ));
     }
     found
