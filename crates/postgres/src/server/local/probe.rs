@@ -35,6 +35,8 @@ const NO_FREE_SLOT: &str = "53400";
 pub(super) enum NoStatus {
     /// The server works, but refuses all accounts of the agent.
     LoginRefused(String),
+    /// The server is ready, but the agent's socket was deleted. Only a restart helps.
+    SocketMissing,
     /// See `ProbeResult::Alive`.
     Alive,
     NoResponse,
@@ -123,22 +125,23 @@ impl Probes {
             // reports its exit.
             error => {
                 tracing::debug!(%error, "cannot connect to PostgreSQL");
-                self.check_socket();
-                NoStatus::Alive
+                self.check_socket()
             }
         };
         (None, Err(result))
     }
 
     /// Finds out whether the agent's socket is the reason for a failed connection.
-    fn check_socket(&self) {
+    fn check_socket(&self) -> NoStatus {
         let config = &self.context.config;
         sockets::admit_owner(&config.socket_dir, config.port);
         let socket = sockets::file(&config.socket_dir, config.port);
-        if sockets::was_deleted(&socket, &config.data_dir) {
-            let problem = Problem::SocketMissing(socket.display().to_string());
-            self.context.problems.set(Detector::SessionsBlocked, Some(problem));
+        if !sockets::was_deleted(&socket, &config.data_dir) {
+            return NoStatus::Alive;
         }
+        let problem = Problem::SocketMissing(socket.display().to_string());
+        self.context.problems.set(Detector::SessionsBlocked, Some(problem));
+        NoStatus::SocketMissing
     }
 
     /// The next session that opens ends this problem.

@@ -89,6 +89,8 @@ impl Probes {
                         Err(NoStatus::LoginRefused(_)) if postmaster.authority.is_some() => {
                             ProbeResult::Working
                         }
+                        // No replay brings the socket back, so replay must not postpone a restart.
+                        Err(NoStatus::SocketMissing) => ProbeResult::Alive,
                         Err(_)
                             if failures == MAX_PAUSE_FACTOR
                                 && activity.observe(&self.server).await =>
@@ -170,7 +172,10 @@ impl Probes {
         let (mut session, mut result) =
             self.open_and_probe(limit, old.as_ref().map(|old| &old.session)).await;
         // The status must remain current while PostgreSQL accepts no new session.
-        if let (Err(NoStatus::Alive | NoStatus::LoginRefused(_)), Some(old)) = (&result, old)
+        if let (
+            Err(NoStatus::Alive | NoStatus::LoginRefused(_) | NoStatus::SocketMissing),
+            Some(old),
+        ) = (&result, old)
             && let Ok(seen) = self.read_status(&old.session).await
         {
             if let Err(why) = self.sessions.keep_way_in(&old.session).await {
