@@ -194,6 +194,8 @@ pub struct Timings {
     pub login_without_upstream: Duration,
     /// How long a start may continue when it is no longer wanted.
     pub start_grace: Duration,
+    /// How long an election or a requested restart waits for a server that gives a new agent no session, and makes no progress.
+    pub first_session: Duration,
     /// How long a stopped standby delays its start for the new leader's promotion.
     pub start_after_promotion: Duration,
     /// How long a standby may be unable to stream before its errors are taken to be permanent.
@@ -324,6 +326,7 @@ impl Timings {
             login_with_upstream: ttl * 2,
             login_without_upstream: ttl / 5,
             start_grace: ttl / 2,
+            first_session: ttl * 2,
             start_after_promotion: ttl / 2,
             streaming_errors: ttl * 3,
             sessions_end: (ttl * 2 / 5).max(ms(2000)),

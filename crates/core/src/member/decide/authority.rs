@@ -116,6 +116,9 @@ pub(super) fn kill_if_unsafe(view: &View<'_>) -> Option<Decision> {
         PgView::Starting if super::maintenance::restarts_without_status(view) => {
             Some(Decision::act(Action::StopToRestart, Reason::RestartsOnRequest))
         }
+        PgView::Starting if super::election::waits_in_vain_for_session(view) => {
+            Some(Decision::act(Action::Kill, Reason::KillsUnresponsive))
+        }
         PgView::Hung if leaves_alone => Some(Decision::wait(Reason::Paused)),
         PgView::Starting if leaves_alone && view.local.job.is_none() => {
             Some(Decision::wait(Reason::Probing))

@@ -112,12 +112,12 @@ pub(super) fn restart(view: &View<'_>) -> Option<Decision> {
 }
 
 /// Whether a requested restart stops a server in which this agent has never had a session, and so cannot run a checkpoint. The
-/// restart may be the only way to a session. It first waits `ttl` for a session, or for progress of a recovery.
+/// restart may be the only way to a session. A recovery that makes progress is not interrupted.
 pub(super) fn restarts_without_status(view: &View<'_>) -> bool {
     view.local.restart
         && view.local.job.is_none()
         && view.failures(Job::Restart) == 0
-        && view.now >= view.local.pg_since + view.timings.ttl
+        && view.now >= view.local.pg_since + view.timings.first_session
         // A leader leaves maintenance mode first, because its next start needs a deadline.
         && view.own_lease().is_none_or(|record| !record.paused)
 }

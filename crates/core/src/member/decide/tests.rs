@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::peer::PeerView;
-use crate::cluster::{Bootstrap, ClusterState, LeaseState};
+use crate::cluster::{Bootstrap, ClusterState, Election, LeaseState, OpenReason};
 use crate::ids::{Epoch, Incarnation, Timeline};
 use crate::member::view::{
     AgentView, ClusterData, LeaseView, LocalView, PgView, RunningPg, Stopping,
@@ -58,14 +58,33 @@ fn primary_without_a_known_status_is_killed_at_the_deadline() {
 }
 
 #[test]
-fn a_requested_restart_stops_a_server_that_has_given_no_status_for_ttl() {
+fn a_requested_restart_stops_a_server_that_gives_no_status() {
     let state = state();
-    for (is_requested, waited_ttls, stops) in [(true, 1, true), (true, 0, false), (false, 1, false)]
+    for (is_requested, waited_ttls, stops) in [(true, 2, true), (true, 1, false), (false, 2, false)]
     {
         let mut view = view(&state, "n2", PgView::Starting);
         view.local.restart = is_requested;
         view.now = view.local.pg_since + view.timings.ttl * waited_ttls;
         assert_eq!(decide(&view).actions.contains(&Action::StopToRestart), stops);
+    }
+}
+
+#[test]
+fn an_election_kills_a_server_that_gives_no_status_and_makes_no_progress() {
+    let mut state = state();
+    state.election =
+        state.leader.as_ref().map(|record| Election::after(record, OpenReason::Operator, None));
+    let at = |seconds| BootInstant(0) + Duration::from_secs(seconds);
+    for (opened_s, progress_s, job, is_killed) in [
+        (0, 0, None, true),
+        (1, 0, None, false),
+        (0, 1, None, false),
+        (0, 0, Some(Job::Start), false),
+    ] {
+        let mut view = view(&state, "n2", PgView::Starting);
+        (view.lease.election_seen, view.local.pg_since) = (at(opened_s), at(progress_s));
+        (view.local.job, view.now) = (job, at(10));
+        assert_eq!(decide(&view).actions.contains(&Action::Kill), is_killed);
     }
 }
 
