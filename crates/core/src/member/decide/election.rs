@@ -88,10 +88,14 @@ pub(super) fn decide(view: &View<'_>, open: &Election) -> Decision {
 /// Whether an election has waited too long for a server in which this agent has never had a session. The promise needs a
 /// session, so the member can vote only after a new start. Progress of a recovery prolongs the wait.
 pub(super) fn waits_in_vain_for_session(view: &View<'_>) -> bool {
-    let since = view.local.pg_since.max(view.lease.election_seen);
-    view.state.election.is_some()
-        && view.local.job.is_none()
-        && view.now >= since + view.timings.first_session
+    let needed_since = match (&view.state.election, lapse(view)) {
+        (Some(_), _) => view.lease.election_seen,
+        // If all remaining members are in this situation, none of them opens the election.
+        (None, Lapse::Now(_)) => view.lease.record_seen,
+        (None, Lapse::At(_) | Lapse::Never) => return false,
+    };
+    let since = view.local.pg_since.max(needed_since);
+    view.local.job.is_none() && view.now >= since + view.timings.first_session
 }
 
 /// Whether this member will vote only when it has statuses from a majority again.

@@ -65,6 +65,7 @@ fn a_requested_restart_stops_a_server_that_gives_no_status() {
         let mut view = view(&state, "n2", PgView::Starting);
         view.local.restart = is_requested;
         view.now = view.local.pg_since + view.timings.ttl * waited_ttls;
+        view.lease.record_seen = view.now;
         assert_eq!(decide(&view).actions.contains(&Action::StopToRestart), stops);
     }
 }
@@ -84,6 +85,20 @@ fn an_election_kills_a_server_that_gives_no_status_and_makes_no_progress() {
         let mut view = view(&state, "n2", PgView::Starting);
         (view.lease.election_seen, view.local.pg_since) = (at(opened_s), at(progress_s));
         (view.local.job, view.now) = (job, at(10));
+        assert_eq!(decide(&view).actions.contains(&Action::Kill), is_killed);
+    }
+}
+
+#[test]
+fn a_server_without_a_status_is_killed_if_nobody_opens_the_election() {
+    let at = |seconds| BootInstant(0) + Duration::from_secs(seconds);
+    for (renewed_s, is_paused, is_killed) in
+        [(50, false, true), (51, false, false), (50, true, false)]
+    {
+        let mut state = state();
+        state.leader.as_mut().unwrap().paused = is_paused;
+        let mut view = view(&state, "n2", PgView::Starting);
+        (view.lease.record_seen, view.now) = (at(renewed_s), at(60));
         assert_eq!(decide(&view).actions.contains(&Action::Kill), is_killed);
     }
 }
