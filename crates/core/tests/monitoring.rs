@@ -171,6 +171,19 @@ fn commits_that_wait_are_an_outage_unless_the_standbys_only_change() {
 }
 
 #[test]
+fn a_leader_that_wakes_up_after_its_deadline_ends_no_outage_with_its_old_lease() {
+    let (mut it, mut watch) =
+        (Situation { me: "n1".into(), ..Situation::healthy() }, OutageWatch::default());
+    observe(&mut watch, &it, &LocalEvidence::default());
+    it.pass(30_000);
+    for (new_renewals, expected_ms) in [(0, None), (0, None), (1, None), (1, Some(30_000))] {
+        it.state.leader.as_mut().unwrap().renewals += new_renewals;
+        let ended = observe(&mut watch, &it, &LocalEvidence::default());
+        assert_eq!(ended.map(|outage| outage.duration_ms), expected_ms);
+    }
+}
+
+#[test]
 fn a_new_agent_estimates_an_outage_only_if_the_server_was_down_too() {
     for (server_started, expected) in [(1, None), (3, Some((60_000, true)))] {
         let mut it = Situation { me: "n1".into(), ..Situation::healthy() };

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterView, MemberState, NotWritable, Reported};
 use crate::cluster::command::RecordOutage;
 use crate::cluster::journal::{OutageCause, Term};
-use crate::ids::{BootInstant, WallTime, millis};
+use crate::ids::{BootInstant, Epoch, WallTime, millis};
 
 /// Commits can wait for a shorter time while one synchronous standby replaces another.
 const MIN_COMMIT_WAIT: Duration = Duration::from_millis(250);
@@ -49,6 +49,8 @@ pub struct OutageWatch {
     /// With the beginning on this member's clock, if it has seen it.
     open: Option<(OpenOutage, Option<BootInstant>)>,
     has_been_standby: bool,
+    /// The epoch and the number of renewals that this agent knew when it woke up after its deadline.
+    overslept: Option<(Epoch, u64)>,
 }
 
 impl OutageWatch {
@@ -76,7 +78,12 @@ impl OutageWatch {
         self.has_been_standby |= view.own.is_standby();
         // The time before a promotion is no outage.
         self.open.take_if(|_| view.state.is_standby_cluster());
-        let writable = writable(view, local).filter(|_| !self.has_overslept(view));
+        if self.has_overslept(view) {
+            let own = self.last.as_ref().map(|last| last.term.epoch);
+            self.overslept = own.zip(view.state.held().map(|record| record.renewals));
+        }
+        let is_outdated = self.has_overslept(view) || self.shows_overslept_lease(view);
+        let writable = writable(view, local).filter(|_| !is_outdated);
         let Some(writable) = writable else {
             if let Some(last) = self.last.take() {
                 let (began, cause, is_estimate) = beginning(view, local, &last);
@@ -126,6 +133,14 @@ impl OutageWatch {
         let is_old =
             |last: &Writable| last.term.leader == *view.me && view.now.since(last.at) > limit;
         self.last.as_ref().is_some_and(is_old) && !view.state.paused()
+    }
+
+    /// After such a hang, the view shows a working primary until the agent learns of the kill. One more renewal proves
+    /// nothing, because it may have been sent before the hang.
+    fn shows_overslept_lease(&self, view: &ClusterView<'_>) -> bool {
+        self.overslept.zip(view.state.held()).is_some_and(|((epoch, renewals), record)| {
+            record.epoch == epoch && record.renewals <= renewals.saturating_add(1)
+        })
     }
 
     fn ended(
