@@ -123,6 +123,8 @@ pub(super) async fn parameter(it: &Release) -> Result<()> {
 
 /// The second time, the new members find the volumes of the removed ones.
 pub(super) async fn scale(it: &Release) -> Result<()> {
+    // Five members must share the three nodes.
+    it.run("upgrade --set spread.onePerNode=false")?;
     let pods = it.run("uids pg-{1,2,3}")?;
     for shrink in [
         "upgrade --set instances=3",
@@ -133,7 +135,8 @@ pub(super) async fn scale(it: &Release) -> Result<()> {
         it.planned(&format!("5 to 3 members ({shrink})"), shrink).await?;
         it.expect("howdah list", "quorum 3/3")?;
     }
-    it.expect("uids pg-{1,2,3}", &pods)
+    it.expect("uids pg-{1,2,3}", &pods)?;
+    it.run("upgrade --set spread.onePerNode=true").map(drop)
 }
 
 pub(super) async fn hibernate(it: &Release) -> Result<()> {
