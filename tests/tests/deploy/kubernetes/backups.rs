@@ -15,7 +15,6 @@ pub(super) fn start_s3(shell: &Shell, bucket: &str, secret: &str) -> Result<Kill
     shell.run(&format!(
         "mkdir -p s3/{bucket}
          kubectl create secret generic {secret} --from-literal ACCESS_KEY_ID=key --from-literal SECRET_ACCESS_KEY={SECRET}
-         [ ! -e s3.crt ] || exit 0
          openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=s3 -addext subjectAltName=IP:10.78.0.254 -keyout s3.key -out s3.crt
          kubectl create secret generic s3-ca --from-file s3.crt"
     ))?;

@@ -87,7 +87,11 @@ async fn on_release(it: &Release, scenario: &str) -> Result<()> {
 }
 
 async fn run(shell: &Shell, scenario: &str, shared: &mut Option<Release>) -> Result<()> {
-    let mut alone = || shared.take().map_or(Ok(()), |it| it.uninstall()).map(|()| shell);
+    let mut alone = || {
+        shared.take().map_or(Ok(()), |it| it.uninstall())?;
+        // `helm uninstall` keeps these, and a later release with the same name would continue the old cluster.
+        shell.run("kubectl delete jobs,secrets,pvc --all --timeout 2m").map(|_| shell)
+    };
     match scenario {
         "witness" => variants::witness(alone()?).await,
         "no_rights" => variants::no_rights(alone()?).await,
