@@ -11,10 +11,12 @@ pub const V0_2_0: u32 = 2;
 pub const V0_3_0: u32 = 3;
 /// Adds procedures, major upgrades, sites and standby clusters.
 pub const V0_4_0: u32 = 4;
+/// Adds fetches of WAL in elections, a second store, and the table of activities.
 pub const V0_5_0: u32 = 5;
+pub const V0_6_0: u32 = 6;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = V0_5_0;
+pub const FEATURE_LEVEL: u32 = V0_6_0;
 
 /// A value that a command can contain.
 pub trait Versioned {

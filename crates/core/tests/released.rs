@@ -9,23 +9,28 @@ use howdah_core::cluster::{
     applying, backup, eligibility, event, incident, job, journal, lineage, membership, operation,
     record, schedule, sequence, sync, upgrade,
 };
-use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
+use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, Versioned};
 use howdah_core::{
     ClusterState, Command, EventDetail, FEATURE_LEVEL, Member, Outcome, Rejection, WallTime,
 };
 
 /// The variants that each release has added, by their names in the source.
-const RELEASES: [(u32, &str); 4] = [
+const RELEASES: [(u32, &str); 5] = [
     (V0_1_0, include_str!("released/variants-0.1.0.txt")),
     (V0_2_0, include_str!("released/variants-0.2.0.txt")),
     (V0_3_0, include_str!("released/variants-0.3.0.txt")),
     (V0_4_0, include_str!("released/variants-0.4.0.txt")),
+    (V0_5_0, include_str!("released/variants-0.5.0.txt")),
 ];
 /// Each command, as version 0.2.0 writes it to the log.
 const COMMANDS: &str = include_str!("released/commands-0.2.0.jsonl");
-/// The commands that each later version has added.
-const COMMANDS_0_3_0: &str = include_str!("released/commands-0.3.0.jsonl");
-const COMMANDS_0_4_0: &str = include_str!("released/commands-0.4.0.jsonl");
+/// These, and the commands that each later version has added.
+const COMMANDS_BY_RELEASE: [(u32, &str); 4] = [
+    (V0_2_0, COMMANDS),
+    (V0_3_0, include_str!("released/commands-0.3.0.jsonl")),
+    (V0_4_0, include_str!("released/commands-0.4.0.jsonl")),
+    (V0_5_0, include_str!("released/commands-0.5.0.jsonl")),
+];
 
 /// `Command`, and the enums that it can contain.
 fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
@@ -90,11 +95,7 @@ fn every_released_command_keeps_its_json() {
     let mut names = BTreeSet::new();
     let of_release =
         |(level, commands): (u32, &'static str)| commands.lines().map(move |it| (level, it));
-    for (first_level, json) in
-        [(V0_2_0, COMMANDS), (V0_3_0, COMMANDS_0_3_0), (V0_4_0, COMMANDS_0_4_0)]
-            .into_iter()
-            .flat_map(of_release)
-    {
+    for (first_level, json) in COMMANDS_BY_RELEASE.into_iter().flat_map(of_release) {
         let command = decode(json);
         names.insert(command.name());
         for level in first_level..=FEATURE_LEVEL {
