@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from howdah_compat.chart import check_chart
+from howdah_compat.chart import check_chart, read_chart
 from howdah_compat.command_line import check_command_line
 from howdah_compat.compare import agrees, compare, compare_document
 from howdah_compat.configuration import check_configuration_key, configuration_probe
@@ -270,7 +270,7 @@ class ChartTest(ChecksTest):
             ("podLabels.new=x", []),
             ("spread.onePerNode=true", ["podAntiAffinity"]),
             ("spread.requireZones=true", ["3 domains"]),
-            ("resources.requests.memory=9Gi", ["9Gi memory"]),
+            ("resources.requests.memory=9Gi", ["9Gi memory", "lost demands"]),
             ("storage.size=1Gi", ["volumeClaimTemplates"]),
             ("podDisruptionBudget.enabled=false", ["no longer exists"]),
         ):
@@ -278,6 +278,23 @@ class ChartTest(ChecksTest):
                 report = Report()
                 compare_objects(old, render(REPOSITORY, "--set", values), "", report)
                 self.assert_failures(report, *expected)
+
+    def test_a_rule_for_the_placement_that_is_gone_is_detected(self) -> None:
+        new = render(REPOSITORY)
+        for values, expected in (
+            ("spread.onePerNode=true", "lost demands on the nodes: ['podAntiAffinity"),
+            ("spread.requireZones=true", "lost demands on the nodes: ['3 domains"),
+        ):
+            with self.subTest(values=values):
+                report = Report()
+                compare_objects(render(REPOSITORY, "--set", values), new, "", report)
+                self.assert_failures(report, expected)
+
+    def test_a_switch_without_a_default_must_not_get_one(self) -> None:
+        recorded, report = read_chart(REPOSITORY), Report()
+        recorded["defaults"]["spread"]["onePerNode"] = None
+        check_chart(recorded, read_chart(REPOSITORY), report)
+        self.assert_failures(report, "`spread.onePerNode`: was null, is false")
 
 
 class UpgradeTest(ChecksTest):

@@ -42,10 +42,7 @@ def check_chart(recorded: Chart, current: Chart, report: Report) -> None:
     for path, value in leaves("", recorded["defaults"]):
         # An empty map can have got keys.
         if value != {} or not any(other.startswith(f"{path}.") for other in defaults):
-            now = defaults.get(path)
-            # A switch that had no default may be off. `rendered_chart` compares the effect.
-            if value is not None or now is not False:
-                report.check_equal(f"default of chart value `{path}`", value, now)
+            report.check_equal(f"default of chart value `{path}`", value, defaults.get(path))
 
 
 def leaves(path: str, value: Any) -> Iterator[tuple[str, Any]]:

@@ -113,7 +113,7 @@ class Contract(Observations):
     chart: NotRequired[Chart]
 
 
-# The one exception in README.md: errors of 0.3.0 and earlier that are warnings since 0.4.0.
+# An exception in README.md: errors of 0.3.0 and earlier that are warnings since 0.4.0.
 NOW_WARNINGS = (
     "doctor [key not exported]: error 1 about the leader",
     "doctor [restored]: error 1 about the leader",
@@ -130,4 +130,7 @@ def read_contract(path: Path) -> Contract:
         for name in NOW_WARNINGS:
             if name in values:
                 values[name.replace(": error ", ": warning ")] = values.pop(name)
+    if contract["recorded"]["version"] == "0.4.0":
+        # An exception in README.md: the default of 0.3.0 and 0.5.0 stays.
+        contract["chart"]["defaults"]["spread"]["onePerNode"] = False
     return contract

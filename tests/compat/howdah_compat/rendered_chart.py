@@ -31,6 +31,8 @@ FIXED = {
     ),
     "Service": ("type", "clusterIP"),
 }
+# An exception in README.md: the chart of 0.4.0 has this rule by default, unlike that of 0.5.0.
+GONE_DEMANDS = {"45ae98b6": frozenset({"3 domains of kubernetes.io/hostname"})}
 
 
 def render(checkout: Path, *options: str) -> Objects:
@@ -58,24 +60,32 @@ def check_rendering(commit: str, report: Report) -> None:
         cases |= {path.name: ["-f", str(path)] for path in (old / CHART).glob("examples/*.yaml")}
         for case, options in cases.items():
             subject = f"chart of {commit} with {case}"
-            compare_objects(render(old, *options), render(REPOSITORY, *options), subject, report)
+            released, current = render(old, *options), render(REPOSITORY, *options)
+            compare_objects(
+                released, current, subject, report, GONE_DEMANDS.get(commit, frozenset())
+            )
 
 
-def compare_objects(old: Objects, new: Objects, case: str, report: Report) -> None:
-    for name, before in old.items():
-        subject, kind = f"{case}, {name}", before["kind"]
+def compare_objects(
+    old: Objects, new: Objects, case: str, report: Report, excused: frozenset[str] = frozenset()
+) -> None:
+    """`excused` has the demands on the nodes that may be gone."""
+    for name, released in old.items():
+        subject, kind = f"{case}, {name}", released["kind"]
         report.check(name in new, subject, "no longer exists")
         if name not in new or kind not in FIXED:
             continue
-        was, now = before["spec"], new[name]["spec"]
+        was, now = released["spec"], new[name]["spec"]
         for field in FIXED[kind]:
             report.check_equal(f"{subject}, {field}", was.get(field), now.get(field))
         if kind == "Service":
             missing = ports(was) - ports(now)
             report.check(not missing, subject, f"lacks the ports {sorted(missing)}")
         else:
-            added = set(demands(now["template"]["spec"])) - set(demands(was["template"]["spec"]))
+            before, after = (set(demands(one["template"]["spec"])) for one in (was, now))
+            added, gone = after - before, before - after - excused
             report.check(not added, subject, f"has new demands on the nodes: {sorted(added)}")
+            report.check(not gone, subject, f"has lost demands on the nodes: {sorted(gone)}")
 
 
 def ports(service: Any) -> set[tuple[int, str]]:
