@@ -48,14 +48,17 @@ parts! {
     stored_data_6b2bed83,
     stored_data_4ad74821,
     stored_data_45ae98b6,
+    stored_data_bceb48d0,
     program_654b183,
     program_6b2bed83,
     program_4ad74821,
     program_45ae98b6,
+    program_bceb48d0,
     upgrade_654b183,
     upgrade_6b2bed83,
     upgrade_4ad74821,
     upgrade_45ae98b6,
+    upgrade_bceb48d0,
 }
 
 #[test]

@@ -24,6 +24,7 @@ FILE = "/var/tmp/compat-none/x"
 REST_TLS = {"restapi.certfile": FILE, "restapi.keyfile": FILE}
 # `config check --static` and `config explain` do not connect to a store.
 BACKUP: dict[str, Any] = {"backup.destination_path": "/var/tmp/compat-none/backups"}
+SECOND_STORE = "backup.second."
 S3 = {
     "backup.destination_path": "s3://bucket/x",
     "backup.s3_credentials.access_key_id_file": FILE,
@@ -79,6 +80,7 @@ REQUIRED_WITH: dict[str, Mapping[str, Any]] = {
     "backup.azure_credentials.storage_key_file": AZURE,
     "backup.encryption_key_file": {"backup.encryption": "AES256"},
     "backup.bootstrap.archive": {"backup.bootstrap.time": "latest"},
+    "backup.bootstrap.store_as_of": S3,
     "backup.bootstrap.accept_gap": {"backup.bootstrap.time": "latest"},
     "notifications.authorization_file": WEBHOOK,
     "notifications.ca": WEBHOOK,
@@ -101,6 +103,11 @@ REQUIRED_WITH_TLS = {
 }
 # What a change of a key can require. A later version may require less.
 CHANGE_REQUIRES = ["reload", "restart", "new cluster"]
+
+
+def of_first_store(key: str) -> str:
+    """A key of the second store has the same values and requirements as that of the first."""
+    return key.replace(SECOND_STORE, "backup.")
 
 
 class Verdict(NamedTuple):
@@ -154,8 +161,12 @@ class ConfigurationProbe:
         """Returns the key and all keys that it requires. Replaces a sample path by a real one."""
         keys = dict(BACKUP) if "backup" in key.split(".") else {}
         keys |= REQUIRED_WITH.get(key, {})
+        if key.startswith(SECOND_STORE):
+            required = {"backup.destination_path": f"{FILE}-second"}
+            required |= REQUIRED_WITH.get(of_first_store(key), {})
+            keys |= {name.replace("backup.", SECOND_STORE): one for name, one in required.items()}
         keys[key] = value
-        if key in REQUIRED_WITH_TLS:
+        if of_first_store(key) in REQUIRED_WITH_TLS:
             keys |= self.tls
             if key == "insecure":
                 keys[key] = value

@@ -6,9 +6,9 @@ get the same results.
 
 from pathlib import Path
 
-from howdah_compat import sites_fixture, standby_fixture
+from howdah_compat import sites_fixture, standby_fixture, stores_fixture
 from howdah_compat.contract import Observations
-from howdah_compat.fixtures import DATA_PARTS, LOG_PARTS, restored_members
+from howdah_compat.fixtures import DATA_PARTS, LOG_PARTS, restored_members, restored_store
 from howdah_compat.members import Members
 from howdah_compat.observer import Observer
 from howdah_compat.report import Log, Report
@@ -18,7 +18,9 @@ from howdah_compat.stored_state import Expected, compare_state
 FEATURE_FIXTURES = {
     "sites": (sites_fixture.create, sites_fixture.use),
     "standby": (standby_fixture.create, standby_fixture.use),
+    "stores": (stores_fixture.create, stores_fixture.use),
 }
+WITH_BACKUPS = {"stores"}
 
 
 def use_fixture(
@@ -27,6 +29,7 @@ def use_fixture(
     """Checks the stored state, and returns the results of the scenario."""
     _, use = FEATURE_FIXTURES[fixture.name]
     with (
+        restored_store(fixture, fixture.name in WITH_BACKUPS),
         restored_members(fixture, *LOG_PARTS, *DATA_PARTS) as root,
         Members(root, binary) as members,
     ):

@@ -209,6 +209,8 @@ def remove_kept_data(observer: Observer, members: Members, *standbys: str) -> No
 def observe_problems(observer: Observer, members: Members, roles: dict[str, str]) -> None:
     """Ends without a majority: only the leader is running."""
     leader, first, second = roles
+    # The leader reports the data that a restore has kept until its next check of the disk.
+    members.insist("doctor")
     observe_situation(observer, members, "healthy", roles)
     members.insist("pause")
     observe_situation(observer, members, "maintenance mode", roles)

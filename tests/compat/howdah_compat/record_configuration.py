@@ -6,7 +6,7 @@ The names and types of the keys come from docs/configuration.md.
 import re
 from typing import Any, NamedTuple
 
-from howdah_compat.configuration import ConfigurationProbe, configuration_probe
+from howdah_compat.configuration import ConfigurationProbe, configuration_probe, of_first_store
 from howdah_compat.contract import ConfigurationKey
 from howdah_compat.process import ClusterError, Program
 from howdah_compat.report import Log
@@ -74,6 +74,7 @@ KEY_SAMPLES: dict[str, list[Any]] = {
     "backup.port": [8433],
     "backup.s3_credentials.inherit_from_iam_role": [True],
     "backup.bootstrap.time": ["latest", "2020-05-01 14:30:00+02"],
+    "backup.bootstrap.store_as_of": ["2020-05-01 14:30:00+02"],
     "postgresql.basebackup": [[{"max-rate": "100M"}]],
     "postgresql.create_replica_methods": [["basebackup"]],
     "postgresql.authentication.replication.sslmode": ["require", "disable"],
@@ -118,8 +119,8 @@ def documented_keys(text: str) -> dict[str, DocumentedKey]:
 
 
 def samples(key: str, documented: DocumentedKey) -> list[Any]:
-    if key in KEY_SAMPLES:
-        return KEY_SAMPLES[key]
+    if of_first_store(key) in KEY_SAMPLES:
+        return KEY_SAMPLES[of_first_store(key)]
     if documented.type == "word":
         # The range lists the values: "a, b or c".
         return re.split(r",\s*| or ", documented.range)

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from howdah_compat.archive import merge_archives, write_archive, write_archives
-from howdah_compat.feature_fixtures import FEATURE_FIXTURES, use_fixture
+from howdah_compat.feature_fixtures import FEATURE_FIXTURES, WITH_BACKUPS, use_fixture
 from howdah_compat.fixtures import LOST_ARCHIVE, SHARED_ARCHIVE, STORE, empty_store
 from howdah_compat.members import ADDRESSES, FOURTH, NAMES, WITNESS, Members, with_descendants
 from howdah_compat.new_cluster import (
@@ -82,12 +82,14 @@ def record_data(binary: Path, directory: Path, log: Log) -> None:
 def record_feature(binary: Path, directory: Path, name: str, log: Log) -> None:
     log(f"fixture {name}")
     fixture, (create, _), report = directory / "fixtures" / name, FEATURE_FIXTURES[name], Report()
-    with scratch_directory() as root:
+    with scratch_directory() as root, empty_store():
         create_configuration(root, Program(binary), "quorum")
         with Members(root, binary) as members:
             seen = create(members)
         fixture.mkdir(parents=True, exist_ok=True)
         write_archives(root, fixture, log)
+        if name in WITH_BACKUPS:
+            write_archive(STORE, ["."], fixture / "store.tar.zst", log)
     expected: Expected = {"seen": seen, "tokens": {}, "fenced": None, "root": str(root)}
     expected["commands"] = use_fixture(fixture, expected, binary, report, log)
     if report.failures:

@@ -47,6 +47,8 @@ OTHER_COMMAND_LINES = [
     "-o json list",
     "list -o json",
     "list -e -W",
+    "status",
+    "reload --force",
     "--endpoint 127.0.0.1:1 list",
     "list -ojson",
     "switchover --candidate=n2 --yes",
