@@ -1,10 +1,13 @@
 //! PostgreSQL's own programs as clients. These are questions for the cluster of `proxy`.
 
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::{PASSWORD, printed};
 use howdah_tests::proxy_clients::{read_write_config, session};
+use howdah_tests::separate_proxy::SeparateProxy;
 use howdah_tests::{Cluster, rest, wait_for};
 
 /// A program that connects to this port of the first member, with TLS if the server has it.
@@ -99,6 +102,39 @@ pub(crate) async fn the_first_database_can_be_copied_while_the_agent_logs_in(
         psql.args(["-c", &format!("SELECT {before_login} {sessions} AND pid = {pid}")]);
         psql.args(["-c", "CREATE DATABASE copy TEMPLATE postgres", "-c", "DROP DATABASE copy"]);
         printed(&mut psql).context(before_login)?;
+    }
+    Ok(())
+}
+
+/// With `post_auth_delay`, each login takes a second. One follows the other, so the leader must wait for one of them.
+pub(crate) async fn a_switchover_waits_for_slow_logins(cluster: &Cluster) -> Result<()> {
+    let separate = SeparateProxy::start(cluster)?;
+    for (port, encrypts) in [(cluster.members[0].write_port, true), (separate.write_port, false)] {
+        let mut psql = through_proxy(cluster, "psql", port)?;
+        if !encrypts {
+            psql.args([
+                "-d",
+                &format!("host=127.0.0.1 port={port} user=tester dbname=postgres sslmode=disable"),
+            ]);
+        }
+        // The command needs no server, because the shutdown may end the session directly after the login.
+        psql.args(["-Xc", "\\echo logged in"]);
+        wait_for("the proxy admits the client", || std::future::ready(printed(&mut psql))).await?;
+        psql.env("PGOPTIONS", "-c post_auth_delay=1");
+        let has_ended = Arc::new(AtomicBool::new(false));
+        let must_stop = has_ended.clone();
+        let client = std::thread::spawn(move || {
+            while !must_stop.load(Ordering::SeqCst) {
+                printed(&mut psql)?;
+            }
+            anyhow::Ok(())
+        });
+        let to = &cluster.members[(cluster.leader().await? + 1) % 3];
+        let switched = cluster.switchover(&to.name).await;
+        has_ended.store(true, Ordering::SeqCst);
+        let logins = client.join().map_err(|_| anyhow::anyhow!("the client has panicked"))?;
+        switched.and(logins).with_context(|| format!("through port {port}"))?;
+        cluster.settle().await?;
     }
     Ok(())
 }

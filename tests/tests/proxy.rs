@@ -44,6 +44,7 @@ async fn clients_reach_the_primary() -> Result<()> {
         crate::programs::the_first_database_can_be_copied_while_the_agent_logs_in,
         cancelled_wait_for_standbys_is_not_reported_as_success,
         new_connections_wait_during_a_switchover,
+        crate::programs::a_switchover_waits_for_slow_logins,
         no_client_reaches_the_old_primary_after_a_failover
     );
     cluster.check_logs()

@@ -5,9 +5,12 @@
 //! an earlier step fails, the leader normally starts PostgreSQL again in the same epoch. After the
 //! transfer, the target leads, or the previous leader reclaims the lease.
 
+use std::time::Instant;
+
 use howdah_core::member::host::Answer;
-use howdah_core::status::{ClusterView, MemberState, MemberStatus};
+use howdah_core::status::{ClusterView, MemberState};
 use howdah_core::{Ballot, Epoch, MemberName, Position};
+use howdah_node::NodeHandle;
 use howdah_postgres::actions::{end_sessions, stop};
 use howdah_postgres::control::{ClusterControlState, ControlData};
 use howdah_postgres::failpoint;
@@ -53,30 +56,42 @@ pub async fn run(
     Ok(Answer::HandedOver { end: end.lsn, ballot })
 }
 
-/// Makes the proxies hold new connections until the job ends, and waits for those of all reachable members, and for
-/// separate ones with a PgBouncer. The time is limited, because a PgBouncer pauses only when its clients' transactions
-/// have ended, and one of them may never end.
+/// Makes the proxies hold new connections until the job ends, and waits for those of all reachable members, and for the
+/// separate ones. The time is limited, because a PgBouncer pauses only when its clients' transactions have ended, and one of
+/// them may never end.
 pub async fn hold_connections(context: &Context, epoch: Epoch) {
-    context.node.statuses.update_proxy(|report| report.handing_over = true);
-    // A member without an epoch never reports that it holds connections.
-    let holds = |it: &MemberStatus| it.proxy.epoch.is_none() || it.proxy.hold_epoch == Some(epoch);
-    let all_hold = |view: &ClusterView<'_>| {
-        view.state
-            .members
-            .keys()
-            .filter_map(|name| view.recent_status(name))
-            .all(holds)
-            .then_some(())
-    };
-    let (node, limit) = (&context.node, context.node.timings().proxies_hold);
-    let (members, separate) = tokio::join!(
-        node.wait_until(limit, all_hold),
-        node.statuses.pausing_proxies.until_paused(epoch, limit)
+    let (node, timings) = (&context.node, context.node.timings());
+    node.statuses.update_proxy(|report| report.handing_over = true);
+    let (members_hold, separate) = tokio::join!(
+        until_members_hold(node, epoch),
+        node.statuses.separate_proxies.until_holding(epoch, &timings)
     );
-    if members.is_none() || separate.is_some() {
+    if !members_hold || separate.is_some() {
         let proxy = separate.and_then(|call| call.from).map(tracing::field::display);
         tracing::info!(proxy, "stopping PostgreSQL although not all proxies hold new connections");
     }
+}
+
+/// Returns false if a time limit has passed. A longer one applies while clients are logging in, and make progress.
+async fn until_members_hold(node: &NodeHandle, epoch: Epoch) -> bool {
+    let (began, timings) = (Instant::now(), node.timings());
+    let look = |view: &ClusterView<'_>| {
+        let statuses = view.state.members.keys().filter_map(|name| view.recent_status(name));
+        // A member without an epoch never reports that it holds connections.
+        let awaited: Vec<_> = (statuses.map(|status| status.proxy))
+            .filter(|proxy| proxy.epoch.is_some() && proxy.hold_epoch != Some(epoch))
+            .collect();
+        if awaited.is_empty() {
+            return Some(true);
+        }
+        let awaits_logins = awaited.iter().any(|proxy| proxy.awaits_logins);
+        (!awaits_logins && began.elapsed() >= timings.proxies_hold).then_some(false)
+    };
+    if let Some(all_hold) = node.wait_until(timings.proxies_hold, look).await {
+        return all_hold;
+    }
+    let left = timings.logins.saturating_sub(began.elapsed());
+    node.wait_until(left, look).await.unwrap_or(false)
 }
 
 /// A requested restart of the primary holds connections, too. Other stops do not wait.

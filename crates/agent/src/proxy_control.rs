@@ -13,17 +13,9 @@ use std::time::Duration;
 use howdah_api::pgbouncer::PgBouncers;
 use howdah_api::topology::{self, RecordTimes, old_sessions_limit};
 use howdah_node::{NodeHandle, clock};
-use howdah_proxy::Proxy;
 use howdah_proxy::route::Topology;
+use howdah_proxy::{LOGIN_CHECK_INTERVAL, Proxy};
 use tokio::sync::watch;
-
-/// How long a switchover waits for clients that are logging in to the old primary. A client that
-/// needs longer, for example because its user types the password, has to connect again.
-const LOGIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same for a primary at another site, where a login takes seven round trips.
-const DISTANT_LOGIN_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How often the task checks whether these clients have logged in.
-const LOGIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs until the agent ends.
 pub async fn run(
@@ -35,7 +27,6 @@ pub async fn run(
     let (mut changes, mut lease) = (node.changes(), node.statuses.lease());
     let mut old_sessions_ended = proxy.as_ref().map(|proxy| proxy.old_sessions_ended());
     let mut record_times = RecordTimes::new(clock::boot());
-    let mut handing_over_since = None;
     loop {
         let own_lease = *lease.borrow_and_update();
         let (topology, now, cut_off_at) = node.with_view(|view| {
@@ -58,20 +49,20 @@ pub async fn run(
             pgbouncers.follow(&topology);
         }
         let handing_over = topology.leader.as_ref().is_some_and(|leader| leader.handing_over);
-        handing_over_since = handing_over.then(|| handing_over_since.unwrap_or(now));
-        let waited = handing_over_since.map(|since| now.since(since));
-        let limit = if node.state().is_at_leaders_site(&node.me) {
-            LOGIN_TIMEOUT
-        } else {
-            DISTANT_LOGIN_TIMEOUT
-        };
-        let clients_log_in = waited.is_some_and(|waited| waited < limit)
-            && proxy.as_ref().is_some_and(|proxy| proxy.has_starting_sessions());
+        let awaits_logins =
+            handing_over && proxy.as_ref().is_some_and(|proxy| proxy.logins_make_progress());
         let pgbouncers_have_paused =
             pgbouncers.as_ref().is_none_or(|pgbouncers| pgbouncers.have_paused(record_times.epoch));
         let has_old_sessions = proxy.as_ref().is_some_and(|proxy| proxy.has_old_sessions());
-        let holds_clients = handing_over && !clients_log_in && pgbouncers_have_paused;
-        report_progress(&node, &topology, has_old_sessions, holds_clients);
+        let holds_clients = handing_over && !awaits_logins && pgbouncers_have_paused;
+        let epoch = topology.leader.as_ref().map(|leader| leader.epoch);
+        node.statuses.update_proxy(|report| {
+            if !has_old_sessions && epoch.is_some() {
+                report.epoch = epoch;
+            }
+            report.hold_epoch = if holds_clients { epoch } else { None };
+            report.awaits_logins = awaits_logins;
+        });
         // The topology also changes when the lease expires, when the time limit for sessions
         // with the old primary has passed, and when this member counts as cut off.
         let lease_end = topology.leader.as_ref().and_then(|leader| leader.until);
@@ -79,7 +70,7 @@ pub async fn run(
         let times = [Some(old_sessions_end), lease_end, cut_off_at].into_iter().flatten();
         let next = times.filter(|at| *at > now).map(|at| at.since(now)).min();
         let interval =
-            if clients_log_in { LOGIN_CHECK_INTERVAL } else { next.unwrap_or(Duration::MAX) };
+            if awaits_logins { LOGIN_CHECK_INTERVAL } else { next.unwrap_or(Duration::MAX) };
         tokio::select! {
             () = changes.next() => {}
             _ = lease.changed() => {}
@@ -96,21 +87,4 @@ async fn proxy_changed(old_sessions_ended: &mut Option<watch::Receiver<u64>>) {
         Some(old_sessions_ended) => drop(old_sessions_ended.changed().await),
         None => std::future::pending().await,
     }
-}
-
-/// Reports to the other members which epoch the proxy has reached, and whether it holds new
-/// connections.
-fn report_progress(
-    node: &NodeHandle,
-    topology: &Topology,
-    has_old_sessions: bool,
-    holds_clients: bool,
-) {
-    let epoch = topology.leader.as_ref().map(|leader| leader.epoch);
-    node.statuses.update_proxy(|report| {
-        if !has_old_sessions && epoch.is_some() {
-            report.epoch = epoch;
-        }
-        report.hold_epoch = epoch.filter(|_| holds_clients);
-    });
 }

@@ -216,6 +216,10 @@ pub struct Timings {
     pub candidate_ready: Duration,
     /// How long the leader waits until all proxies hold new connections.
     pub proxies_hold: Duration,
+    /// The same for a separate proxy without a PgBouncer, which may have ended with its application.
+    pub separate_proxy_holds: Duration,
+    /// The same for a proxy whose clients are logging in, and make progress. New connections wait during this time.
+    pub logins: Duration,
     /// The leader's PostgreSQL is killed if its shutdown makes no progress for this time.
     pub shutdown_progress: Duration,
     /// How long the leader waits until the target has all WAL, or for progress of its replay.
@@ -336,6 +340,8 @@ impl Timings {
             switchover: ttl * 2,
             candidate_ready: ttl,
             proxies_hold: ttl * 2 / 5,
+            separate_proxy_holds: ttl / 10,
+            logins: (ttl * 2 / 5).max(ms(10_000)),
             shutdown_progress: ttl * 2,
             target_catch_up: ttl,
             old_sessions: ttl / 10,

@@ -26,7 +26,7 @@ pub struct OwnLease {
 
 #[derive(Debug, Default)]
 pub struct StatusStore {
-    pub pausing_proxies: crate::pausing_proxies::PausingProxies,
+    pub separate_proxies: crate::separate_proxies::SeparateProxies,
     own: watch::Sender<Arc<MemberStatus>>,
     is_silent: watch::Sender<bool>,
     lease: watch::Sender<OwnLease>,

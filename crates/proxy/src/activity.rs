@@ -2,9 +2,12 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::login::Login;
 
 const ANSWERED: u64 = u64::MAX;
 
@@ -12,35 +15,33 @@ const ANSWERED: u64 = u64::MAX;
 pub struct SessionActivity {
     /// Set with each chunk. The listener resets it to detect idle sessions.
     pub transferred: AtomicBool,
-    /// Whether the server was ready for a query at least once.
-    pub ready: AtomicBool,
-    /// Whether the proxy reads the server's messages, which show when the server is ready.
-    readable: bool,
+    /// Once this is set, a chunk no longer needs the lock of `login`.
+    is_logged_in: AtomicBool,
+    login: Mutex<Login>,
     /// Whether `asked_ms` is set, which costs a reading of the clock for each request.
     times_requests: bool,
     /// The age of the session at the client's last chunk, or [`ANSWERED`] if the server has sent one since.
     asked_ms: AtomicU64,
     /// When the relay of the session began, usually during the client's login.
     since: Instant,
-    /// The time from the proxy to the server and back.
-    round_trip: Duration,
 }
 
 impl SessionActivity {
-    pub fn new(readable: bool, times_requests: bool, round_trip: Duration) -> Self {
-        let (transferred, ready, asked_ms) = (true.into(), false.into(), ANSWERED.into());
+    pub fn new(login: Login, times_requests: bool) -> Self {
         Self {
-            transferred,
-            ready,
-            readable,
+            transferred: true.into(),
+            is_logged_in: false.into(),
+            login: Mutex::new(login),
             times_requests,
-            asked_ms,
+            asked_ms: ANSWERED.into(),
             since: Instant::now(),
-            round_trip,
         }
     }
 
-    pub fn client_has_sent(&self) {
+    pub fn client_has_sent(&self, chunk: &[u8]) {
+        if let Some(mut login) = self.login() {
+            login.client_has_sent(chunk);
+        }
         self.transferred.store(true, Relaxed);
         if self.times_requests {
             self.asked_ms.store(self.age().as_millis().try_into().unwrap_or(ANSWERED), Relaxed);
@@ -50,6 +51,24 @@ impl SessionActivity {
     pub fn server_has_sent(&self) {
         self.transferred.store(true, Relaxed);
         self.asked_ms.store(ANSWERED, Relaxed);
+        if let Some(mut login) = self.login() {
+            login.server_has_sent();
+            if login.has_ended() {
+                self.end_login();
+            }
+        }
+    }
+
+    pub fn end_login(&self) {
+        self.is_logged_in.store(true, Relaxed);
+    }
+
+    /// `None` if the login has ended.
+    fn login(&self) -> Option<MutexGuard<'_, Login>> {
+        if self.is_logged_in.load(Relaxed) {
+            return None;
+        }
+        Some(self.login.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub fn age(&self) -> Duration {
@@ -64,10 +83,7 @@ impl SessionActivity {
         }
     }
 
-    /// Whether the client is still logging in. If the proxy does not read the server's messages, it
-    /// assumes that a login takes the typical time, and the round trips for TLS and SCRAM.
-    pub fn is_starting(&self) -> bool {
-        const TYPICAL: Duration = Duration::from_millis(200);
-        (self.readable || self.age() < TYPICAL + self.round_trip * 5) && !self.ready.load(Relaxed)
+    pub fn login_makes_progress(&self) -> bool {
+        self.login().is_some_and(|login| login.makes_progress())
     }
 }

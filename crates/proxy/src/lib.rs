@@ -22,6 +22,7 @@ pub mod fuzzing;
 mod header;
 pub mod lease_gate;
 mod listener;
+mod login;
 pub mod packet;
 mod relay;
 pub mod response_filter;
@@ -50,6 +51,9 @@ use route::{ReadExclusion, Routes, Topology, Write, routes};
 use silent_standbys::SilentStandbys;
 use threads::Threads;
 use tokio::sync::watch;
+
+/// How often a caller that waits for logins should ask [`Proxy::logins_make_progress`].
+pub const LOGIN_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why the proxy could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -243,13 +247,11 @@ impl Proxy {
         self.closed_gates().iter().any(|gate| gate.sessions() > 0)
     }
 
-    /// Whether a client of the read-write port or the any port may currently be logging in to the
-    /// primary. If the primary stopped now, the client might have to connect again.
-    pub fn has_starting_sessions(&self) -> bool {
-        let is_checked = |kind: Kind| kind != Kind::Read;
-        self.listeners
-            .iter()
-            .any(|(_, listener)| is_checked(listener.kind) && listener.has_starting_sessions())
+    /// Whether clients of the read-write port or the any port are logging in to the primary, and make progress. If the
+    /// primary stopped now, they would get an error. Nothing announces a change; see [`LOGIN_CHECK_INTERVAL`].
+    pub fn logins_make_progress(&self) -> bool {
+        let mut listeners = self.listeners.iter().map(|(_, listener)| listener);
+        listeners.any(|listener| listener.kind != Kind::Read && listener.logins_make_progress())
     }
 
     /// Changes when the last session of a closed gate has ended.

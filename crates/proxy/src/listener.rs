@@ -14,13 +14,15 @@ use howdah_core::MemberName;
 use howdah_core::options::proxy::{Kind, Limits};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
 
 use crate::admission::Admission;
 use crate::connect::Connector;
 use crate::error_response::{CANNOT_CONNECT_NOW, ErrorResponse};
 use crate::lease_gate::LeaseGate;
+use crate::login;
 use crate::route::{Candidate, Routes, Write};
-use crate::sessions::{Fitness, Sessions};
+use crate::sessions::{Fitness, Session, Sessions};
 use crate::waiting::{Client, Wait};
 
 /// How many connections try to reach a server at the same time. The others wait in a queue.
@@ -89,6 +91,8 @@ pub struct Listener {
     pub waiting: AtomicUsize,
     /// Connections to servers whose sessions are not registered yet.
     starting: AtomicUsize,
+    /// When one of these last began, or was answered.
+    last_login_step: Mutex<Instant>,
     connections: AtomicUsize,
     /// Connections from outside the permitted networks, which must not use up `max_connections`.
     strangers: AtomicUsize,
@@ -130,6 +134,7 @@ impl Listener {
             connect_slots: Semaphore::new(CONCURRENT_CONNECTS),
             waiting: AtomicUsize::new(0),
             starting: AtomicUsize::new(0),
+            last_login_step: Mutex::new(Instant::now()),
             connections: AtomicUsize::new(0),
             strangers: AtomicUsize::new(0),
             sessions: Mutex::default(),
@@ -177,6 +182,7 @@ impl Listener {
                             // Count first, then check the routes. An agent that changes the routes
                             // and then finds a count of zero can be sure that no more connections
                             // begin with the old routes.
+                            self.note_login_step();
                             let starting = Counted::one(&self.starting);
                             if self.leads_to(&target) {
                                 return Ok(Server {
@@ -319,10 +325,27 @@ impl Listener {
         self.sessions.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Whether a server is currently accepting or authenticating a client.
-    pub fn has_starting_sessions(&self) -> bool {
-        self.starting.load(Ordering::SeqCst) > 0
-            || self.sessions().all().any(|session| session.activity.is_starting())
+    pub fn note_login_step(&self) {
+        *self.last_login_step() = Instant::now();
+    }
+
+    fn last_login_step(&self) -> MutexGuard<'_, Instant> {
+        self.last_login_step.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// Whether clients are logging in to the primary, and make progress. Connections that the server has not answered yet
+    /// are in its queue, so they make progress as long as any of them does.
+    pub fn logins_make_progress(&self) -> bool {
+        let is_queued = self.starting.load(Ordering::SeqCst) > 0;
+        if is_queued && self.last_login_step().elapsed() < login::SILENCE {
+            return true;
+        }
+        let routing = self.routing.borrow().clone();
+        let is_at_primary = |session: &&Session| !routing.standbys.contains_key(&session.server);
+        self.sessions()
+            .all()
+            .filter(is_at_primary)
+            .any(|session| session.activity.login_makes_progress())
     }
 
     pub fn unavailable(&self, why: &str) -> ErrorResponse {

@@ -12,7 +12,6 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -128,7 +127,7 @@ impl Relay {
             let (mut server_reads, mut server_writes) = self.server.split();
             let (activity, counters) = (&self.activity, &self.counters);
             let mut upwards = |chunk: &[u8]| {
-                activity.client_has_sent();
+                activity.client_has_sent(chunk);
                 counters.bytes_up(chunk.len());
                 Inspection::Pass
             };
@@ -166,8 +165,8 @@ fn inspect(
     let Some(filter) = filter else { return Inspection::Pass };
     let mut out = Vec::new();
     let verdict = filter.inspect(chunk, &mut out);
-    if filter.is_ready() && !activity.ready.load(Ordering::Relaxed) {
-        activity.ready.store(true, Ordering::Relaxed);
+    if filter.is_ready() {
+        activity.end_login();
     }
     if verdict != Verdict::Pass && filter.take_detected() {
         counters.cancelled_wait();

@@ -15,6 +15,7 @@ use crate::counters::Counters;
 use crate::error_response::{ErrorResponse, TOO_MANY_CONNECTIONS};
 use crate::lease_gate::LeaseGate;
 use crate::listener::{Counted, Listener, Server};
+use crate::login::Login;
 use crate::relay::{Ended, Relay};
 use crate::sessions::Session;
 use crate::startup::{self, ClientStartup};
@@ -69,8 +70,8 @@ async fn begin<'a>(
         return None;
     };
     tracing::debug!(port = listener.kind.name(), "client {peer} is {source} on {}", target.name);
-    let activity =
-        Arc::new(SessionActivity::new(filter.is_some(), listener.has_affinity(), round_trip));
+    let login = Login::new(filter.is_some(), round_trip);
+    let activity = Arc::new(SessionActivity::new(login, listener.has_affinity()));
     let session = Session {
         server: target.name,
         client: peer,
@@ -84,6 +85,7 @@ async fn begin<'a>(
     let gate = target.gate.clone();
     let registration =
         Registration { listener, gate, listener_entry, gate_entry, _counted: counted };
+    listener.note_login_step();
     drop(starting);
     counters.begin();
     let relay = Relay::new(client, server, target.gate, filter, activity, counters.clone());

@@ -119,12 +119,13 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::login::Login;
 
     const CLIENT: [u8; 4] = [10, 0, 0, 7];
 
     fn add(sessions: &mut Sessions, server: &str, was_preferred: bool) -> Arc<SessionActivity> {
-        let (address, activity) =
-            ((CLIENT, 1).into(), Arc::new(SessionActivity::new(false, true, Duration::ZERO)));
+        let address = (CLIENT, 1).into();
+        let activity = Arc::new(SessionActivity::new(Login::new(false, Duration::ZERO), true));
         let session = Session {
             server: server.into(),
             client: address,
@@ -162,7 +163,7 @@ mod tests {
     async fn a_long_statement_can_be_canceled_on_a_lagging_standby() {
         let sessions = &mut Sessions::default();
         let report = add(sessions, "n2", true);
-        report.client_has_sent();
+        report.client_has_sent(b"Q");
         tokio::time::advance(FURTHER_CONNECTIONS).await;
         add(sessions, "n3", true);
         assert_eq!(server(sessions, Fitness::Tolerated), Some("n2"));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use howdah_config::ProxyConfig;
 use howdah_core::status::ClusterView;
 use howdah_core::{BootInstant, Epoch};
-use howdah_node::pausing_proxies::ProxyCall;
+use howdah_node::separate_proxies::ProxyCall;
 use howdah_node::{NodeHandle, OwnLease, clock};
 use howdah_proxy::route::{Backend, Leader, ReadExclusion};
 use howdah_rpc::control::{HeldLease, RouteServer, RoutesRequest, RoutesResponse};
@@ -34,9 +34,15 @@ pub(crate) async fn answer(
     let config = ProxyConfig { max_lag_bytes: request.max_lag_bytes, ..node.config.proxy.clone() };
     let (arrived, mut changes, mut leases) = (clock::boot(), node.changes(), node.statuses.lease());
     if request.proxy_id != 0 {
-        node.statuses.pausing_proxies.record(
+        node.statuses.separate_proxies.record(
             request.proxy_id,
-            ProxyCall { at: arrived, from, hold_epoch: Epoch(request.hold_epoch) },
+            ProxyCall {
+                at: arrived,
+                from,
+                hold_epoch: Epoch(request.hold_epoch),
+                awaits_logins: request.awaits_logins,
+                has_pgbouncer: !request.lacks_pgbouncer,
+            },
         );
     }
     loop {

@@ -15,8 +15,8 @@ use axum::{Extension, Router};
 use howdah_config::SeparateProxyConfig;
 use howdah_core::text::plain;
 use howdah_node::clock;
-use howdah_proxy::Proxy;
 use howdah_proxy::route::{Topology, Write, routes};
+use howdah_proxy::{LOGIN_CHECK_INTERVAL, Proxy};
 use howdah_rpc::access::{Access, Caller};
 use howdah_rpc::channel;
 use howdah_rpc::control::RoutesRequest;
@@ -123,10 +123,10 @@ async fn follow(
     let start = |config| {
         PgBouncers::start(config, Controller::SeparateProxy, |it| drop(tasks.spawn(it.run())))
     };
-    let (mut pgbouncers, id) =
-        (config.pgbouncer.as_ref().and_then(start), rand::random_range(1..u64::MAX));
+    let mut pgbouncers = config.pgbouncer.as_ref().and_then(start);
     let request = watch::Sender::new(RoutesRequest {
         max_lag_bytes: config.proxy.max_lag_bytes,
+        proxy_id: rand::random_range(1..u64::MAX),
         ..RoutesRequest::default()
     });
     loop {
@@ -141,8 +141,10 @@ async fn follow(
         proxy.update(&topology);
         if let Some(pgbouncers) = &pgbouncers {
             pgbouncers.follow(&topology);
-            request.send_if_modified(|request| report_pause(request, id, pgbouncers, &topology));
         }
+        request.send_if_modified(|request| {
+            report_hold(request, proxy, pgbouncers.as_ref(), &topology)
+        });
         log_change(routes(&topology).write, &mut last_route);
         let members = [&config.members, changes.borrow().control_addresses(now)].concat();
         let ended =
@@ -156,29 +158,34 @@ async fn follow(
         }
         let lease_left =
             topology.leader.and_then(|leader| leader.until).map(|until| until.since(now));
+        let interval =
+            if request.borrow().awaits_logins { LOGIN_CHECK_INTERVAL } else { CHECK_INTERVAL };
         tokio::select! {
             _ = changes.changed() => {}
             () = PgBouncers::changed(&mut pgbouncers) => {}
-            () = sleep(lease_left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL)) => {}
+            () = sleep(lease_left.unwrap_or(interval).min(interval)) => {}
         }
     }
 }
 
 /// Tells the leader whether it has to wait for this proxy. Returns whether the request has changed.
-fn report_pause(
+fn report_hold(
     request: &mut RoutesRequest,
-    id: u64,
-    pgbouncers: &PgBouncers,
+    proxy: &Proxy,
+    pgbouncers: Option<&PgBouncers>,
     topology: &Topology,
 ) -> bool {
     let before = *request;
-    let served = topology
-        .leader
-        .as_ref()
-        .filter(|leader| leader.handing_over && pgbouncers.have_paused(leader.epoch));
-    request.hold_epoch = served.map_or(0, |leader| leader.epoch.0);
-    // The leader still waits for an id that it has seen a moment before PgBouncer failed.
-    request.proxy_id = if pgbouncers.can_pause() || served.is_some() { id } else { 0 };
+    request.lacks_pgbouncer = !pgbouncers.is_some_and(PgBouncers::can_pause);
+    request.awaits_logins = false;
+    request.hold_epoch = 0;
+    if let Some(leader) = topology.leader.as_ref().filter(|leader| leader.handing_over) {
+        request.awaits_logins = proxy.logins_make_progress();
+        let has_paused = pgbouncers.is_none_or(|pgbouncers| pgbouncers.have_paused(leader.epoch));
+        if has_paused && !request.awaits_logins {
+            request.hold_epoch = leader.epoch.0;
+        }
+    }
     *request != before
 }
 

@@ -126,6 +126,8 @@ pub struct ProxyReport {
     pub epoch: Option<Epoch>,
     /// The proxy holds new connections, because the leader of this epoch hands over.
     pub hold_epoch: Option<Epoch>,
+    /// The leader hands over, but clients of the proxy are still logging in, and make progress.
+    pub awaits_logins: bool,
     /// This member is the leader, and is about to hand over.
     pub handing_over: bool,
 }

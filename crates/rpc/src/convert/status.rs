@@ -67,6 +67,7 @@ pub(crate) fn encode_status(status: &MemberStatus, with_texts: bool, part: Part<
         closing: status.proxy.handing_over,
         doors_epoch: status.proxy.epoch.unwrap_or_default().0,
         doors_hold_epoch: status.proxy.hold_epoch.unwrap_or_default().0,
+        awaits_logins: status.proxy.awaits_logins,
         secrets_version: status.secrets_version,
         ancestors: status.history.iter().map(encode_ancestor).collect(),
         was_writable: status.was_writable,
@@ -158,6 +159,7 @@ fn decode_proxy(status: &Status) -> ProxyReport {
     ProxyReport {
         epoch: present(Epoch(status.doors_epoch)),
         hold_epoch: present(Epoch(status.doors_hold_epoch)),
+        awaits_logins: status.awaits_logins,
         handing_over: status.closing,
     }
 }
@@ -271,6 +273,7 @@ mod tests {
             proxy: ProxyReport {
                 epoch: Some(Epoch(24)),
                 hold_epoch: Some(Epoch(25)),
+                awaits_logins: true,
                 handing_over: true,
             },
             backups: Some(BackupFacts { port: 26, ..BackupFacts::default() }),
