@@ -333,6 +333,7 @@ fn dry_run_sample(name: &str) -> Option<(&'static str, String)> {
         name: precondition.to_string(),
         met: true,
         detail: Found::Members(members).to_string(),
+        code: String::new(),
     };
     let mut view = OperationView::new(true);
     view.add(&Progress {

@@ -210,6 +210,7 @@ fn events_and_preconditions_are_formatted() {
         name: name.to_owned(),
         met,
         detail: "n2 is streaming, 0 bytes behind".to_owned(),
+        code: String::new(),
     };
     let checks = [check("a candidate is streaming", true), check("maintenance mode is off", false)];
     golden("checks.txt", &progress::checks(&checks));

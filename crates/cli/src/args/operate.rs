@@ -17,6 +17,15 @@ pub enum Role {
 }
 
 impl Role {
+    /// Its value in a request.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Primary => "primary",
+            Self::Replica => "replica",
+            Self::Any => "any",
+        }
+    }
+
     pub fn matches(self, member: &MemberReport) -> bool {
         match self {
             Role::Primary => member.leads(),

@@ -125,10 +125,12 @@ async fn add_to_schedule(
     sequence: &Sequence,
     at_ms: u64,
 ) -> Result<u8, Failure> {
-    let (role, mut worst) = (format!("{:?}", args.role).to_lowercase(), DONE);
+    let mut worst = DONE;
     for member in sequence.steps.iter().map(|step| &step.member).collect::<BTreeSet<_>>() {
-        let restart =
-            Operation::Restart(RestartRequest { role: role.clone(), ..args.request(member) });
+        let restart = Operation::Restart(RestartRequest {
+            role: args.role.name().to_owned(),
+            ..args.request(member)
+        });
         worst = worst.max(schedule::add(global, reached, at_ms, restart).await?);
     }
     Ok(worst)

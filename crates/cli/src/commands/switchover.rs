@@ -106,12 +106,7 @@ pub(super) fn show_voters_at(
 
 /// What a change of leader costs according to this dry run, such as slots and tables that are lost.
 pub(super) fn losses(dry_run: &Progress) -> Vec<&str> {
-    use Precondition::{
-        LogicalSlots, Pause, PhysicalSlots, RunningWork, SlotCopies, UnloggedTables,
-    };
-    let subjects = [LogicalSlots, SlotCopies, PhysicalSlots, UnloggedTables, Pause, RunningWork]
-        .map(|it| it.to_string());
-    let checks = dry_run.checks.iter().filter(|check| subjects.contains(&check.name));
+    let checks = dry_run.checks.iter().filter(|check| check.cost().is_some());
     checks.map(|check| check.detail.as_str()).collect()
 }
 
@@ -132,8 +127,7 @@ pub(super) async fn show_discarded_work(
     reached: &mut Reached,
 ) -> Result<(), Failure> {
     let checks = for_notes(format, reached, "", "").await?.checks;
-    let mut work =
-        checks.iter().filter(|check| check.name == Precondition::RunningWork.to_string());
+    let mut work = checks.iter().filter(|check| check.cost() == Some(Precondition::RunningWork));
     work.try_for_each(|check| {
         output::print(&format!("Note: when the leader restarts, {}.\n", check.detail))
     })

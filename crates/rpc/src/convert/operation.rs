@@ -2,7 +2,7 @@
 
 use howdah_core::cluster::backup::{Ended, Run};
 use howdah_core::cluster::operation::{LocalRefusal, OperationError, ReloadError, Reloaded};
-use howdah_core::forecast::Check;
+use howdah_core::forecast::{Check, Precondition};
 use howdah_core::progress::{Ending, Progress};
 use howdah_core::text::Diagnostic;
 
@@ -37,13 +37,35 @@ impl From<Progress> for control::Progress {
     }
 }
 
+/// The checks that clients look for: each with its code, and with the name by which members before version 0.6.0 identify it.
+const COSTS: [(Precondition, &str, &str); 6] = [
+    (Precondition::LogicalSlots, "logical_slots", "logical slots"),
+    (Precondition::SlotCopies, "slot_copies", "copies of logical slots"),
+    (Precondition::PhysicalSlots, "physical_slots", "physical slots"),
+    (Precondition::UnloggedTables, "unlogged_tables", "unlogged tables"),
+    (Precondition::Pause, "pause", "expected pause"),
+    (Precondition::RunningWork, "running_work", "work in progress"),
+];
+
 impl From<&Check> for control::Check {
     fn from(check: &Check) -> Self {
+        let code = COSTS.iter().find(|(precondition, ..)| *precondition == check.precondition);
         Self {
             name: check.precondition.to_string(),
             met: check.unmet.is_none(),
             detail: check.found.to_string(),
+            code: code.map_or_else(String::new, |(_, code, _)| (*code).to_owned()),
         }
+    }
+}
+
+impl control::Check {
+    /// The cost of a change of leader that this check states, if any.
+    pub fn cost(&self) -> Option<Precondition> {
+        let is_meant = |(_, code, name): &&(Precondition, &str, &str)| {
+            if self.code.is_empty() { self.name == *name } else { self.code == *code }
+        };
+        COSTS.iter().find(is_meant).map(|(precondition, ..)| *precondition)
     }
 }
 

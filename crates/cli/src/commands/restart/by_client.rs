@@ -132,9 +132,9 @@ impl Client<'_> {
     /// synchronous mode, a standby that streams must still become synchronous.
     async fn wait_for_candidate(&self, candidate: &str, otherwise: &str) -> Result<u8, Failure> {
         let is_ready = |dry_run: Progress| {
-            let lacks_copy = |name| name == Precondition::SlotCopies.to_string();
-            (dry_run.done || candidate.is_empty())
-                && !dry_run.checks.into_iter().any(|check| lacks_copy(check.name))
+            let lacks_copy =
+                dry_run.checks.iter().any(|check| check.cost() == Some(Precondition::SlotCopies));
+            (dry_run.done || candidate.is_empty()) && !lacks_copy
         };
         self.wait_until(otherwise, async || {
             let candidate = candidate.to_owned();
