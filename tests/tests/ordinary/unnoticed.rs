@@ -77,8 +77,21 @@ async fn changes_without_effect_are_named(cluster: &mut Cluster) -> Result<()> {
             "settings: {{ ttl: {ttl}, postgresql: {{ pg_hba: [host all tester all reject] }} }}"
         ),
     )?;
-    let text = refusal(cluster, &["apply", "--yes", &file.to_string_lossy()])?;
-    ensure!(text.contains("no member uses the pg_hba"), "{text}");
+    for option in ["--dry-run", "--yes"] {
+        let text = refusal(cluster, &["apply", option, &file.to_string_lossy()])?;
+        ensure!(text.contains("no member uses the pg_hba"), "{text}");
+    }
+    // Neither the cluster's own export nor another change fails because of these lines.
+    let export = cluster.howdah(&["apply", "--export"])?;
+    for text in [export.clone(), export.replace("\nroles:\n", "\nroles:\n  reports: {}\n")] {
+        fs::write(&file, text)?;
+        for option in ["--dry-run", "--yes"] {
+            let output = cluster.howdah(&["apply", option, &file.to_string_lossy()])?;
+            ensure!(output.contains("uses the value in its own configuration"), "{output}");
+        }
+    }
+    let sql = "SELECT to_regrole('reports')";
+    ensure!(cluster.members[cluster.leader().await?].psql(sql)? == "reports", "{export}");
     Ok(())
 }
 

@@ -31,6 +31,7 @@ use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output::{self, settings};
 
+const HBA: &str = "postgresql.pg_hba";
 const PAUSE: Duration = Duration::from_millis(500);
 /// How long the client waits for a member with a majority, after it has lost its connection.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);
@@ -136,15 +137,22 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
         say_lines(global.output, &status.prospect(None, &view.removed_members).to_string())?;
     }
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
-    let with_own_hba = view.overridden.iter().filter(|(key, _)| key == "postgresql.pg_hba").count();
-    if with_own_hba == status.members.len() && !args.dry_run {
-        return Err(Failure::Refused(
-            "no member uses the pg_hba of this file; remove postgresql.pg_hba from each member's own configuration, and run \
-             `howdah reload`"
-                .to_owned(),
-        ));
+    if changes_unused_hba(&view, status.members.len()) {
+        let result = if args.dry_run { "would be stored" } else { "are stored" };
+        return Err(Failure::Refused(format!(
+            "no member uses the pg_hba of this file: the new lines {result}, but have no effect; remove {HBA} from each \
+             member's own configuration, and run `howdah reload`"
+        )));
     }
     Ok(DONE)
+}
+
+/// Whether the file changes the rules for logins, although each of the servers has its own. The operator would believe that
+/// clients are admitted or locked out. If the lines stay as they are, the warning is enough.
+fn changes_unused_hba(view: &ApplyView, servers: usize) -> bool {
+    let is_changed = view.setting_changes.iter().any(|change| change.key == HBA);
+    let with_own_lines = view.overridden.iter().filter(|(key, _)| key == HBA).count();
+    is_changed && with_own_lines > 0 && with_own_lines == servers
 }
 
 fn exceptions(view: &ApplyView) -> &'static str {
