@@ -20,6 +20,7 @@
 mod cgroup;
 pub mod client;
 pub mod clock;
+pub mod environment;
 mod fault_injection;
 mod frame;
 #[doc(hidden)]

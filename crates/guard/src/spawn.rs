@@ -121,24 +121,11 @@ fn exit_now(code: i32) -> ! {
     unsafe { libc::_exit(code) }
 }
 
-fn is_password(variable: &OsStr) -> bool {
-    let name = variable.as_encoded_bytes();
-    (name.starts_with(b"HOWDAH_") || name.starts_with(b"PATRONI_")) && name.ends_with(b"_PASSWORD")
-}
-
-/// libpq would apply these to the connections between members, whose strings do not override them.
-const OF_OTHER_CONNECTIONS: [&str; 5] =
-    ["PGPASSWORD", "PGHOSTADDR", "PGSERVICE", "PGTARGETSESSIONATTRS", "PGREQUIREAUTH"];
-
 fn environment(program: &Program<'_>) -> Vec<(OsString, OsString)> {
     let given = |name: &OsStr| program.env.iter().any(|(known, _)| known == name);
     let mut all: Vec<_> = std::env::vars_os()
         .filter(|(name, _)| name != FD_VARIABLE && !given(name))
-        // Only the agent needs the passwords of the configuration.
-        .filter(|(name, _)| program.inherited.is_some() || !is_password(name))
-        .filter(|(name, _)| {
-            program.inherited.is_some() || !OF_OTHER_CONNECTIONS.iter().any(|other| name == other)
-        })
+        .filter(|(name, _)| program.inherited.is_some() || !crate::environment::is_withheld(name))
         .chain(program.env.iter().cloned())
         .collect();
     if let Some(inherited) = program.inherited {

@@ -105,6 +105,7 @@ impl ControlLoop {
             untuned_memory_mb: postgres
                 .checks
                 .with_statistics(|statistics| statistics.server.as_ref()?.untuned_memory_mb),
+            withheld_variables: howdah_guard::environment::withheld_libpq_variables(),
             delays: None,
             clients: postgres
                 .checks

@@ -4,12 +4,13 @@
 
 pub mod explain;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use howdah_config::{Config, ConfigError, Finding, Place, Sources};
 use howdah_core::report::ClusterReport;
 use howdah_core::status::MemberState;
+use howdah_guard::environment;
 use howdah_rpc::control::{ConfigHistoryRequest, EditConfigRequest, GetConfigRequest};
 use serde::Serialize;
 
@@ -202,6 +203,7 @@ async fn findings(
         let (errors, warnings) = config.check_network(args.running);
         let mut of_machine = [config.check(), errors, warnings].concat();
         of_machine.extend(config.check_takeover());
+        of_machine.extend(withheld_variables(&config).await);
         if args.running && config.bootstrap.has_settings() {
             let global = Global { config: Some(file.to_owned()), ..global.clone() };
             match async { cluster_settings(&client::endpoints(&global)?).await }.await {
@@ -213,6 +215,36 @@ async fn findings(
         findings.extend(of_machine);
     }
     Ok(findings)
+}
+
+/// Warns of the variables that PostgreSQL does not inherit. A service usually has other variables than this command, so those
+/// of a running agent count, too.
+async fn withheld_variables(config: &Config) -> Vec<Finding> {
+    if config.is_witness {
+        return Vec::new();
+    }
+    let mut names = BTreeSet::from_iter(environment::withheld_libpq_variables());
+    if let Some(agent) = running_agent(config).await {
+        names.extend(environment::withheld_libpq_variables_of(agent));
+    }
+    let finding = |name| {
+        Finding {
+        file: config.file.clone(),
+        place: Place::Env(name),
+        key: String::new(),
+        what: "PostgreSQL does not inherit this variable".to_owned(),
+        remedy: "if a subscription, a foreign server or a command in a parameter relies on it, write the value there".to_owned(),
+        fails_check: false,
+        not_needed: false,
+    }
+    };
+    names.into_iter().map(finding).collect()
+}
+
+/// The process id of the agent that runs with this configuration.
+pub(super) async fn running_agent(config: &Config) -> Option<i32> {
+    let socket = tokio::net::UnixStream::connect(config.control_socket()).await.ok()?;
+    socket.peer_cred().ok()?.pid()
 }
 
 /// Asks a member for the cluster-wide settings in the replicated log.

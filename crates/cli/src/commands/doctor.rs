@@ -6,10 +6,11 @@ use howdah_config::{Config, ConfigError, common, default_path};
 use howdah_core::Problem;
 use howdah_core::cluster::journal::Severity;
 use howdah_core::report::{AppliedLog, ClusterReport, Summary, different_states};
+use howdah_core::status::MemberReport;
 use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};
 use serde::Serialize;
 
-use super::config::{FindingView, configurations, document};
+use super::config::{FindingView, configurations, document, running_agent};
 use crate::args::Global;
 use crate::client::{self, Client, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
@@ -69,7 +70,8 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                 let advice = differences(&reached.status, &endpoints)
                     .await
                     .into_iter()
-                    .chain(default_memory(&reached.status));
+                    .chain(default_memory(&reached.status))
+                    .chain(reached.status.members.iter().filter_map(withheld_variables));
                 findings.extend(advice.map(|problem| ProblemView::of_cluster(&problem)));
                 if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
                     findings.extend(ignored_settings(&config, &mut reached.client).await);
@@ -90,6 +92,11 @@ fn default_memory(status: &ClusterReport) -> Option<Problem> {
     const LARGE_MB: u64 = 3500;
     let memory_mb = status.members.iter().map(|member| member.facts.untuned_memory_mb).min()??;
     (memory_mb >= LARGE_MB).then_some(Problem::DefaultMemory { memory_mb })
+}
+
+fn withheld_variables(member: &MemberReport) -> Option<Problem> {
+    let names = member.facts.withheld_variables.clone();
+    (!names.is_empty()).then(|| Problem::VariablesWithheld { member: member.name.clone(), names })
 }
 
 /// Compares each member that may lead with the leader.
@@ -119,12 +126,7 @@ async fn differences(status: &ClusterReport, endpoints: &Endpoints) -> Vec<Probl
 
 /// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.
 async fn replaced_program(config: &Config) -> Option<ProblemView> {
-    let agent = tokio::net::UnixStream::connect(config.control_socket())
-        .await
-        .ok()?
-        .peer_cred()
-        .ok()?
-        .pid()?;
+    let agent = running_agent(config).await?;
     let program = std::fs::read_link(format!("/proc/{agent}/exe")).ok()?;
     let path = program.to_str()?.strip_suffix(" (deleted)")?;
     Some(ProblemView::of_this_machine(&Problem::ProgramReplaced(path.to_owned())))

@@ -68,6 +68,9 @@ pub struct MemberFacts {
     /// On a standby leader that does not stream: whether a promotion would lose nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub promotion: Option<Result<(), crate::cluster::standby_cluster::StandbyRefusal>>,
+    /// The names of libpq's variables that the agent has, but that PostgreSQL does not inherit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub withheld_variables: Vec<String>,
     /// It has a section `notifications`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub notifies: bool,

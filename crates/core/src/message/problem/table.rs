@@ -329,6 +329,14 @@ problems! {
              {leader} in: {keys}",
             "unless this is intended, give both files the same values, and run `howdah reload`"
         }
+        /// Only `howdah doctor` reports this. These [variables](postgresql.md#environment) would keep standbys from streaming. A
+        /// PostgreSQL that version 0.4.0 has started has them until the service is restarted.
+        VariablesWithheld = "variables_withheld", Advice, Problem::VariablesWithheld { member: name, names } => {
+            let names = names.join(", ");
+            "Howdah on {name} has {names} in its environment, which PostgreSQL does not inherit",
+            "if a subscription, a foreign server or a command in a parameter relies on that, write the value there; then \
+             remove the variable, and restart the service"
+        }
         /// Only `howdah doctor` reports this, if each server has 3.5 GB or more, or its container has such a limit. Any value of
         /// `shared_buffers` in Howdah's configuration ends the advice. With the chart or `apply`, set the values there.
         DefaultMemory = "default_memory", Advice, Problem::DefaultMemory { memory_mb: size } => {

@@ -305,6 +305,11 @@ pub enum Problem {
         leader: MemberName,
         keys: Vec<String>,
     },
+    /// The names of variables that this member's PostgreSQL does not inherit.
+    VariablesWithheld {
+        member: MemberName,
+        names: Vec<String>,
+    },
     /// The smallest of the members has this much memory.
     DefaultMemory {
         memory_mb: u64,
