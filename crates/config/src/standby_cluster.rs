@@ -139,7 +139,7 @@ impl Config {
                 self.finding(&format!("{PATH}.host"), what, remedy.to_owned())
             };
             match source::ask_as(&pg.bin_dir, &user, (&server, role.password.as_ref()?.reveal())) {
-                Ok(Ok(found)) => pg.programs.find(found.major).err().map(|why| {
+                Ok(Ok(found)) => pg.programs.find_as(found.major, &user).err().map(|why| {
                     finding(
                         format!("{host} runs PostgreSQL {}: {why}", found.major),
                         "a standby needs the same major version",

@@ -3,6 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use nix::unistd::User;
+
+use crate::conf::judge;
 use crate::versions;
 
 /// Where packages install the programs: the major version is between the two parts of the path.
@@ -64,10 +67,23 @@ impl Search {
     }
 
     pub fn find(&self, major: u32) -> Result<Install, InstallError> {
+        self.find_with(major, Install::at)
+    }
+
+    /// For a process that may run as root: the programs run as PostgreSQL's user.
+    pub fn find_as(&self, major: u32, user: &User) -> Result<Install, InstallError> {
+        self.find_with(major, |dir| Install::examine(dir, |program| judge::command(program, user)))
+    }
+
+    fn find_with(
+        &self,
+        major: u32,
+        examine: impl Fn(&Path) -> Result<Install, InstallError>,
+    ) -> Result<Install, InstallError> {
         let dir = self.configured_dir(Some(major)).or_else(|| search(Some(major)).ok());
         let found = dir
             .filter(|dir| dir.join("postgres").is_file())
-            .map(|dir| Install::at(&dir))
+            .map(|dir| examine(&dir))
             .transpose()?;
         found.filter(|install| install.major == major).ok_or_else(|| match self {
             Self::Only(bin_dir) => InstallError::OnlyOther { bin_dir: bin_dir.clone(), major },
@@ -122,9 +138,13 @@ impl Install {
     }
 
     pub fn at(bin_dir: &Path) -> Result<Self, InstallError> {
+        Self::examine(bin_dir, |program| Command::new(program))
+    }
+
+    fn examine(bin_dir: &Path, command: impl Fn(&Path) -> Command) -> Result<Self, InstallError> {
         let program = bin_dir.join("postgres");
         let broken = |why: String| InstallError::Broken { program: program.clone(), why };
-        let output = Command::new(&program).arg("--version").env("LC_ALL", "C").output();
+        let output = command(&program).arg("--version").env("LC_ALL", "C").output();
         let output = output.map_err(|e| broken(e.to_string()))?;
         let version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         let major = versions::major_of(&version)
@@ -132,7 +152,7 @@ impl Install {
         if !versions::supported(major) {
             return Err(InstallError::Unsupported { bin_dir: bin_dir.to_owned(), major });
         }
-        let described = Command::new(&program).arg("--describe-config").env("LC_ALL", "C").output();
+        let described = command(&program).arg("--describe-config").env("LC_ALL", "C").output();
         let described = described.map_err(|e| broken(e.to_string()))?;
         let has_tls = has_tls(&String::from_utf8_lossy(&described.stdout));
         Ok(Self { bin_dir: bin_dir.to_owned(), major, version, has_tls })
@@ -194,6 +214,16 @@ mod tests {
         assert_eq!(find().unwrap().version, "postgres (PostgreSQL) 16.4");
         std::fs::write(data.path().join("PG_VERSION"), "15\n").unwrap();
         assert!(matches!(find(), Err(InstallError::OtherMajor { programs: 16, data: 15, .. })));
+    }
+
+    #[test]
+    fn a_check_does_not_run_the_programs_as_root() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let bin = fake("postgres (PostgreSQL) 16.4, run by '$(id -u)'");
+        std::fs::set_permissions(bin.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+        let user = judge::server_user("postgres").unwrap();
+        let found = Search::Only(bin.path().to_owned()).find_as(16, &user).unwrap();
+        assert!(found.version.ends_with(&format!("run by {}", user.uid)), "{found:?}");
     }
 
     #[test]
