@@ -1,6 +1,7 @@
 //! The section `backup`.
 
 mod calendar;
+mod earlier_schedules;
 mod options;
 mod second;
 mod store;

@@ -6,7 +6,7 @@ use crate::Secret;
 use crate::reader::Section;
 
 /// The beginnings of the options on which the archive, the retention or a restore depends.
-const RESERVED: [&str; 29] = [
+const RESERVED: [&str; 28] = [
     "archive-async",
     "archive-check",
     "archive-copy",
@@ -29,7 +29,6 @@ const RESERVED: [&str; 29] = [
     "repo1-host",
     "repo1-path",
     "repo1-retention-",
-    "repo1-target-time",
     "repo1-type",
     "repo1-s3-bucket",
     "repo1-gcs-bucket",
@@ -54,6 +53,13 @@ pub(super) fn read(backup: &Section<'_>) -> BTreeMap<String, Secret> {
         let is_other_store = name.starts_with("repo") && !name.starts_with("repo1-");
         if !is_name {
             section.error(key, "is not the name of an option", "write it as in pgbackrest.conf");
+        } else if name == "repo1-target-time" {
+            // pgBackRest has no option with this name, so version 0.4.0 has passed it on without an effect.
+            section.warn(
+                key,
+                "has no effect",
+                "remove it; to read a bucket as it was at that time, use `--store-as-of`",
+            );
         } else if is_other_store || RESERVED.iter().any(|it| name.starts_with(it)) {
             section.error(key, "is controlled by Howdah", "remove it");
         } else if value.is_empty() || value.contains(char::is_control) || value.trim() != value {

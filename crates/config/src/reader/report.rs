@@ -151,7 +151,7 @@ impl Report {
         }
     }
 
-    /// Reports a mistake that version 0.1.0 has accepted. It is an error for `howdah config check`, and otherwise a
+    /// Reports a mistake that an earlier version has accepted. It is an error for `howdah config check`, and otherwise a
     /// warning.
     pub(crate) fn fail_check(
         &self,
