@@ -25,11 +25,19 @@ use crate::wal::history;
 const KNOCK_LIMIT: Duration = Duration::from_secs(2);
 const QUERY_LIMIT: Duration = Duration::from_secs(10);
 const IDENTIFY: [&str; 3] = ["IDENTIFY_SYSTEM", "SHOW server_version_num", "SHOW in_hot_standby"];
-/// The beginning of the messages with which a server refuses connections during its start or its shutdown.
-const IN_TRANSITION: &str = "the database system is ";
+/// The server's messages can be in any language. With this, psql prints the SQLSTATE before each.
+const SHOW_SQLSTATE: &str = "\\set VERBOSITY verbose";
+const DUPLICATE_OBJECT: &str = "42710:";
+/// The exit codes of pg_isready. Unlike psql, it evaluates the SQLSTATE of a failed login.
+const ACCEPTS_CONNECTIONS: i32 = 0;
+const STARTS_OR_STOPS: i32 = 1;
+
+fn connection_option(server: &Source) -> Result<String, RequestError> {
+    Ok(format!("--dbname={} replication=true", server.conninfo(None)?))
+}
 
 fn psql_args(server: &Source, commands: &[&str]) -> Result<Vec<String>, RequestError> {
-    let connection = format!("--dbname={} replication=true", server.conninfo(None)?);
+    let connection = connection_option(server)?;
     let options = [
         "--no-psqlrc",
         "--no-password",
@@ -134,8 +142,10 @@ pub fn ask_as(
             identity(&String::from_utf8_lossy(&output.stdout)).map_err(|why| why.to_string())
         );
     }
-    let is_refusal = ["FATAL:", "ERROR:"].iter().any(|it| errors.contains(it))
-        && !errors.contains(IN_TRANSITION);
+    let mut is_ready = judge::command(&bin_dir.join("pg_isready"), user);
+    is_ready.arg(connection_option(server).map_err(|why| why.to_string())?).env("HOME", &user.dir);
+    let is_refusal =
+        is_ready.output().is_ok_and(|output| output.status.code() == Some(ACCEPTS_CONNECTIONS));
     let cause = of_old_version(RequestError::Refused(cause(&errors))).to_string();
     if is_refusal { Ok(Err(cause)) } else { Err(cause) }
 }
@@ -178,10 +188,17 @@ async fn ask(install: &Install, server: &Source) -> HostState {
     }
     match identify(install, server).await {
         Ok(found) => HostState::Serves(found),
-        Err(why) if why.to_string().contains(IN_TRANSITION) => HostState::StartsOrStops,
+        Err(_) if starts_or_stops(install, server).await => HostState::StartsOrStops,
         // The server may have ended between the two connections.
         Err(why) => knock(server).await.unwrap_or(HostState::Refuses(Diagnostic(why.to_string()))),
     }
+}
+
+async fn starts_or_stops(install: &Install, server: &Source) -> bool {
+    let Ok(connection) = connection_option(server) else { return false };
+    let is_ready = Tool::new(install, "pg_isready").arg(connection).run_unchecked(|_| ());
+    let finished = timeout(QUERY_LIMIT, is_ready).await;
+    matches!(finished, Ok(Ok(finished)) if finished.status.code() == Some(STARTS_OR_STOPS))
 }
 
 /// `None` if a server answers. A load balancer without a server accepts the connection, and then closes it.
@@ -207,8 +224,8 @@ pub(super) async fn create_slot(
 ) -> Result<(), RequestError> {
     let command = format!("CREATE_REPLICATION_SLOT \"{slot}\" PHYSICAL RESERVE_WAL");
     let (install, server) = (postgres.install(), &connection(postgres, host)?);
-    match psql(install, server, &[&command]).await {
-        Err(why) if why.to_string().contains("already exists") => {}
+    match psql(install, server, &[SHOW_SQLSTATE, &command]).await {
+        Err(why) if why.to_string().contains(DUPLICATE_OBJECT) => {}
         result => return result.map(drop),
     }
     // A slot that has lost its WAL has no position, and PostgreSQL 18 refuses to use it. Version 14 lacks this command.
