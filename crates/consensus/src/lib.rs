@@ -341,8 +341,13 @@ impl Node {
     /// # Errors
     /// If the store cannot be closed. Everything that was acknowledged is on disk nevertheless.
     pub async fn shutdown(&self) -> io::Result<()> {
-        for task in context::lock(&self.tasks).drain(..) {
+        let tasks = std::mem::take(&mut *context::lock(&self.tasks));
+        for task in &tasks {
             task.abort();
+        }
+        // An aborted task continues on another thread until it waits, and would report the end of Raft as a failure.
+        for task in tasks {
+            let _ = task.await;
         }
         if let Err(error) = self.core.raft.shutdown().await {
             tracing::warn!(%error, "Raft did not stop cleanly");
