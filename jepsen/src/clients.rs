@@ -38,7 +38,7 @@ pub struct Clients {
     pub began: Instant,
     next_process: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
-    threads: Vec<std::thread::JoinHandle<()>>,
+    threads: Vec<std::thread::JoinHandle<Result<()>>>,
     /// Connects to the primary, whichever member it is.
     primary: Config,
     set: (Set, Arc<Recorder>),
@@ -266,13 +266,10 @@ impl Clients {
             .map(|recorder| self.shared(recorder));
         let rng = [rng(), rng(), rng(), rng(), rng()];
         let thread = std::thread::Builder::new().name("clients".into()).spawn(move || {
-            if let Some(name) = netns
-                && net::enter(&name).is_err()
-            {
-                return;
+            if let Some(name) = netns {
+                net::enter(&name)?;
             }
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let Ok(runtime) = runtime else { return };
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let [s1, s2, s3, s4, s5] = shared;
             runtime.block_on(async {
                 tokio::join!(
@@ -283,6 +280,7 @@ impl Clients {
                     run_client(counter, options.clone(), s5, rng[4]),
                 );
             });
+            Ok(())
         })?;
         self.threads.push(thread);
         Ok(())
@@ -312,12 +310,14 @@ impl Clients {
     /// without their results.
     ///
     /// # Errors
-    /// If a system that has recovered cannot be read, or a history could not be written.
+    /// If some clients did not run, if a system that has recovered cannot be read, or if a history could not be written.
     pub async fn finish(mut self, recovered: bool) -> Result<Histories> {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads.drain(..) {
-            // A panic is printed, and ends the clients of this thread.
-            let _ = tokio::task::spawn_blocking(move || thread.join()).await;
+            let ended = tokio::task::spawn_blocking(move || thread.join()).await?;
+            let result =
+                ended.unwrap_or_else(|_| Err(anyhow::anyhow!("their thread has panicked")));
+            result.map_err(|why| why.context("some clients are missing in the histories"))?;
         }
         if let Err(why) = self.final_reads().await
             && recovered

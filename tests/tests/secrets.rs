@@ -130,19 +130,27 @@ async fn use_secrets(cluster: &Cluster, printed: &mut Vec<String>) -> Result<()>
         &["token", "list", "-o", "json"],
         &["doctor"],
     ] {
-        printed.push(cluster.howdah(args).unwrap_or_else(|why| format!("{why:#}")));
+        printed.push(all_output(cluster, args)?);
     }
     let file = cluster.members[0].dir.join("howdah.yml").display().to_string();
     for key in ["restapi.authentication.password", "postgresql.authentication.replication.password"]
     {
-        printed.push(cluster.howdah(&["config", "explain", key, "-c", &file]).unwrap_or_default());
+        printed.push(all_output(cluster, &["config", "explain", key, "-c", &file])?);
     }
-    printed.push(cluster.howdah(&["config", "check", "-c", &file]).unwrap_or_default());
+    printed.push(all_output(cluster, &["config", "check", "-c", &file])?);
+    printed.push(all_output(cluster, &["config", "check", "--running", "-c", &file])?);
     for path in ["/patroni", "/cluster", "/config", "/history", "/events", "/metrics", "/primary"] {
         let request = Request { method: "GET", path, body: "", authorization: Some(rest::BASIC) };
         printed.push(rest::send(&cluster.members[0], None, request).await?.1);
     }
     Ok(())
+}
+
+/// What a command prints on both streams, whatever its exit code.
+fn all_output(cluster: &Cluster, args: &[&str]) -> Result<String> {
+    let output = cluster.howdah_command(args).output()?;
+    ensure!(!output.stdout.is_empty(), "howdah {args:?} has no result to search: {output:?}");
+    Ok(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 async fn secrets_are_not_readable_by_other_users(cluster: &Cluster) -> Result<()> {
