@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result};
+use howdah_benches::limit::at_most;
 use howdah_tests::{Cluster, backups};
 
 use super::timed;
@@ -38,5 +39,6 @@ pub fn run(cluster: &Cluster, segments: u64) -> Result<bool> {
     }
     let after_kb = peak_memory_kb(cluster)?;
     println!("peak memory of the agent: {before_kb} kB before, {after_kb} kB after");
-    cluster.check_logs().map(|()| after_kb < 2 * before_kb)
+    cluster.check_logs()?;
+    Ok(at_most("growth of that memory", after_kb as f64 / before_kb as f64, 2.0))
 }

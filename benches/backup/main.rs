@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use howdah_benches::limit::{at_least, at_most};
 use howdah_benches::number_from_env;
 use howdah_rpc::control::BackupsRequest;
 use howdah_tests::backups::{self, Hold, backed_up};
@@ -71,8 +72,8 @@ async fn archive(cluster: &Cluster, hold: Hold) -> Result<bool> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     let seconds = began.elapsed().as_secs_f64();
-    println!("{:<50}{seconds:>7.1} s; rate {:.2}", "Howdah archives them", by_hand / seconds);
-    Ok(by_hand / seconds >= MIN_RATE)
+    println!("{:<50}{seconds:>7.1} s", "Howdah archives them");
+    Ok(at_least("rate of archiving, relative to that by hand", by_hand / seconds, MIN_RATE))
 }
 
 /// Restores the newest backup and all WAL after it. Returns whether the limit holds.
@@ -84,10 +85,13 @@ async fn restore(cluster: &Cluster, what: &str) -> Result<bool> {
     let seconds = timed("howdah restore, until the cluster is writable", || {
         cluster.howdah(&["restore", "--yes", "--latest"])
     })?;
-    println!("  ratio {:.2}", seconds / by_hand);
     backed_up(cluster).await?;
     cluster.howdah(&["restore", "--discard", "--yes"])?;
-    Ok(seconds / by_hand <= MAX_TIME)
+    Ok(at_most(
+        &format!("time to restore {what}, relative to that by hand"),
+        seconds / by_hand,
+        MAX_TIME,
+    ))
 }
 
 async fn data(scale: u64) -> Result<bool> {
@@ -144,7 +148,8 @@ async fn hanging_archive(runs: u64) -> Result<bool> {
     let cluster = start(3, true).await?;
     switchovers("archive works", &cluster, runs).await?;
     let _hold = Hold::new(&cluster, "archive-push")?;
-    Ok(switchovers("archive hangs", &cluster, runs).await? <= without + MAX_DELAY)
+    let delay = switchovers("archive hangs", &cluster, runs).await?.saturating_sub(without);
+    Ok(at_most("seconds that a hanging archive adds", delay.as_secs_f64(), MAX_DELAY.as_secs_f64()))
 }
 
 #[tokio::main(flavor = "current_thread")]

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use howdah_benches::limit::at_most;
 use howdah_rpc::control::BackupsRequest;
 use howdah_tests::backups::{self, backed_up};
 use howdah_tests::{Cluster, Options};
@@ -58,8 +59,8 @@ pub async fn run(segments: u64) -> Result<bool> {
     }
     let ratio = means[1] / means[0];
     println!(
-        "a segment reaches the store after {:.0} ms, and beside a second store after {:.0} ms; ratio {ratio:.2}",
+        "a segment reaches the store after {:.0} ms, and beside a second store after {:.0} ms",
         means[0], means[1]
     );
-    Ok(ratio <= MAX_RATIO)
+    Ok(at_most("delay beside a second store, relative to one store", ratio, MAX_RATIO))
 }

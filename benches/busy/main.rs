@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use howdah_benches::limit::at_most;
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
 use howdah_tests::writer::longest_gap;
@@ -93,6 +94,14 @@ async fn main() -> Result<ExitCode> {
         results.push((median, worst));
     }
     cluster.passed();
-    let passed = results[1].0 <= results[0].0 + TOLERANCE && results[3].1 < SWITCHOVER_LIMIT;
+    let added = results[1].0.saturating_sub(results[0].0).as_secs_f64();
+    let mut passed =
+        at_most("seconds that three more clients add to a crash", added, TOLERANCE.as_secs_f64());
+    let longest = results[3].1.as_secs_f64();
+    passed &= at_most(
+        "longest switchover while the archive hangs",
+        longest,
+        SWITCHOVER_LIMIT.as_secs_f64(),
+    );
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_benches::demo::Demo;
+use howdah_benches::limit::at_most;
 use howdah_benches::{is_started_by_cargo_bench, newest_bin, number_from_env};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -58,8 +59,7 @@ fn main() -> Result<ExitCode> {
         median_of(&with),
         median_of(&without)
     );
-    let met = high < MAX_RATIO;
-    println!("{}", if met { "limit met" } else { "LIMIT EXCEEDED" });
+    let met = at_most("upper end of that interval", high, MAX_RATIO);
     Ok(if met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

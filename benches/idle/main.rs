@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use howdah_benches::limit::Limit;
+use howdah_benches::limit::{Limit, at_most};
 use howdah_benches::usage::Usage;
 use howdah_benches::{is_started_by_cargo_bench, limit, number_from_env};
 
@@ -90,14 +90,12 @@ fn main() -> Result<ExitCode> {
     let theirs = patroni::measure(Duration::from_secs(seconds))?;
     print("etcd and Patroni", &theirs);
     let lines = ours.iter().filter_map(|node| node.log_lines_per_minute).fold(0.0, f64::max);
-    println!("log lines: {lines:.1} a minute; at most {MAX_LINES_PER_MINUTE}");
+    let mut is_met = at_most("log lines a minute", lines, MAX_LINES_PER_MINUTE);
     let written = mean(&ours, |node| node.sum(|it| it.written_kb_per_second));
-    println!("disk writes: {written:.1} kB/s; at most {MAX_WRITTEN_KB_PER_SECOND}");
-    let mut is_met = lines <= MAX_LINES_PER_MINUTE && written <= MAX_WRITTEN_KB_PER_SECOND;
+    is_met &= at_most("disk writes in kB/s", written, MAX_WRITTEN_KB_PER_SECOND);
     for (name, figure, limit) in LIMITS {
         let (own, other) = (mean(&ours, figure), mean(&theirs, figure));
         is_met &= limit.check(&format!("{name}, {own:.2} beside {other:.2}"), own / other);
     }
-    println!("{}", if is_met { "limits met" } else { "LIMIT EXCEEDED" });
     Ok(if is_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use howdah_benches::limit::at_most;
 use howdah_benches::usage::{self, Groups};
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::net::Net;
@@ -136,9 +137,8 @@ async fn main() -> Result<ExitCode> {
     let mut is_linear = true;
     for ((role, small), large) in ROLES.into_iter().zip(small).zip(large) {
         for ((name, small), large) in FIGURES.into_iter().zip(small).zip(large) {
-            let growth = large / small;
-            println!("  {role:<12} {name:<26} {small:>8.1} {large:>8.1} {growth:>6.1} times");
-            is_linear &= growth <= linear * TOLERANCE;
+            let title = format!("  {role:<12} {name:<26} {small:>8.1} {large:>8.1}; growth");
+            is_linear &= at_most(&title, large / small, linear * TOLERANCE);
         }
     }
     Ok(if is_linear { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use howdah_benches::limit::at_most;
 use howdah_benches::usage::{self, Groups};
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::process::KillOnDrop;
@@ -157,12 +158,10 @@ async fn main() -> Result<()> {
     let time = Duration::from_secs(number_from_env("SECONDS_EACH", 60)?);
     let (checks, page) = (checks_cost(time).await?, page_cost(time).await?);
     let ratio = scrape_ratio().await?;
-    println!(
-        "an open page costs {page:.2} % of a core; the larger scrape takes {ratio:.1} times as long"
-    );
-    ensure!(
-        checks <= MAX_CHECKS_PERCENT && page <= MAX_PAGE_PERCENT && ratio <= MAX_SCRAPE_RATIO,
-        "the limits are {MAX_CHECKS_PERCENT} %, {MAX_PAGE_PERCENT} % and {MAX_SCRAPE_RATIO} times"
-    );
+    let mut is_met = at_most("percent of a core for Howdah's queries", checks, MAX_CHECKS_PERCENT);
+    is_met &= at_most("percent of a core for an open page", page, MAX_PAGE_PERCENT);
+    is_met &=
+        at_most("time of the larger scrape, relative to the smaller", ratio, MAX_SCRAPE_RATIO);
+    ensure!(is_met, "a limit is missed");
     Ok(())
 }

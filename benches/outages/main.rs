@@ -10,6 +10,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
+use howdah_benches::limit::at_most;
 use howdah_benches::{binary, is_started_by_cargo_bench, number_from_env};
 use serde_json::Value;
 
@@ -70,14 +71,19 @@ fn main() -> Result<ExitCode> {
             times.sort_unstable();
             let (median, worst) = (times[times.len() / 2], times[times.len() - 1]);
             println!("  {step:<28} median {median:>6}  worst {worst:>6}");
-            let limit = limits(node_death).iter().find(|(name, _)| name == step).map(|(_, ms)| *ms);
-            let slow = limit.is_some_and(|limit| worst > limit)
-                || (step == "switchover" && median > switchover_median_ms(mode));
-            if slow {
-                println!("  {step}: exceeds its limit");
-                passed = false;
-            }
         }
+        let times_of = |step: &str| {
+            outages
+                .get(step)
+                .with_context(|| format!("the tour has no step `{step}`, whose outage has a limit"))
+        };
+        for (step, limit) in limits(node_death) {
+            let worst = times_of(step)?.last().copied().unwrap_or_default();
+            passed &= at_most(&format!("  {step}, worst"), worst as f64, limit as f64);
+        }
+        let times = times_of("switchover")?;
+        let (median, limit) = (times[times.len() / 2], switchover_median_ms(mode));
+        passed &= at_most("  switchover, median", median as f64, limit as f64);
         println!(
             "  the old primary rejoined within {} ms",
             rejoin_times.iter().max().unwrap_or(&0)

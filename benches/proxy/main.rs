@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_benches::demo::Demo;
+use howdah_benches::limit::{at_least, at_most};
 use howdah_benches::{is_started_by_cargo_bench, newest_bin, number_from_env, usage};
 
 const CLIENTS: [u32; 3] = [1, 8, 64];
@@ -77,13 +78,12 @@ fn main() -> Result<ExitCode> {
         }
     }
     let met = report(&cells);
-    println!("{}", if met { "limits met" } else { "LIMIT EXCEEDED" });
     Ok(if met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Prints the table, and returns whether the limits are met.
 fn report(cells: &BTreeMap<Cell, Vec<Run>>) -> bool {
-    let (mut met, mut faster, mut all) = (true, 0, 0);
+    let (mut met, mut faster, mut all) = (true, 0, 0_usize);
     println!(
         "{:8} {:>7} {:>9} {:>9} {:>9} {:>9} {:>7}   CPU time per transaction, us",
         "workload", "clients", "direct", "proxy", "HAProxy", "PgBouncer", "ratio"
@@ -109,13 +109,14 @@ fn report(cells: &BTreeMap<Cell, Vec<Run>>) -> bool {
                  {pgbouncer_cpu:.1}; ratio {cpu_ratio:.3}",
                 format!("{workload:?}")
             );
-            met &= tps_ratio >= MIN_TPS_RATIO && cpu_ratio <= MAX_CPU_RATIO;
+            met &= at_least("  throughput, relative to HAProxy", tps_ratio, MIN_TPS_RATIO);
+            met &= at_most("  CPU time, relative to HAProxy", cpu_ratio, MAX_CPU_RATIO);
             faster += usize::from(tps_ratio > 1.0);
             all += 1;
         }
     }
-    println!("the proxy is faster than HAProxy in {faster} of {all} cases");
-    met && faster * 2 > all
+    let title = format!("cases of {all} in which the proxy is faster than HAProxy");
+    at_least(&title, faster as f64, (all / 2 + 1) as f64) && met
 }
 
 /// The ports that pgbench connects to, and the processes behind them.

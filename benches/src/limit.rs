@@ -44,7 +44,7 @@ impl Limit {
         if !result.is_normal() {
             (false, "NOT MEASURED, because the figure of one system is zero".to_owned())
         } else if result > self.largest() {
-            (false, "EXCEEDED".to_owned())
+            (false, verdict(false).to_owned())
         } else if result < self.recorded / self.margin {
             let Self { file, constant, .. } = self;
             let value = literal(result);
@@ -55,6 +55,24 @@ impl Limit {
             (true, "met".to_owned())
         }
     }
+}
+
+/// Prints a result with its fixed limit and the verdict, and returns whether the limit is met.
+pub fn at_most(title: &str, result: f64, limit: f64) -> bool {
+    let is_met = result <= limit;
+    println!("{title}: {result:.2}; at most {limit:.2}: {}", verdict(is_met));
+    is_met
+}
+
+/// Like [`at_most`], for a result of which more is better.
+pub fn at_least(title: &str, result: f64, limit: f64) -> bool {
+    let is_met = result >= limit;
+    println!("{title}: {result:.2}; at least {limit:.2}: {}", verdict(is_met));
+    is_met
+}
+
+fn verdict(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "MISSED" }
 }
 
 /// Smaller ratios are easier to read as fractions.
@@ -71,7 +89,7 @@ fn literal(value: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::Limit;
+    use super::{Limit, at_least, at_most};
 
     const OUTAGE: f64 = 0.5;
     const LIMIT: Limit = limit!(OUTAGE, 2.0);
@@ -88,6 +106,13 @@ mod tests {
         for result in [1.01, 0.0, f64::INFINITY, f64::NAN] {
             assert!(!LIMIT.judge(result).0, "{result}");
         }
+    }
+
+    #[test]
+    fn a_fixed_limit_is_not_met_by_a_missing_result() {
+        assert!(at_most("pause", 1.5, 1.5) && at_least("rate", 0.8, 0.8));
+        assert!(!at_most("pause", 1.6, 1.5) && !at_least("rate", 0.7, 0.8));
+        assert!(!at_most("pause", f64::NAN, 1.5) && !at_least("rate", f64::NAN, 0.8));
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use howdah_benches::limit::at_most;
 use howdah_benches::number_from_env;
 use howdah_tests::cluster::printed;
 use howdah_tests::{Cluster, Options, versions};
@@ -189,9 +190,31 @@ async fn main() -> Result<ExitCode> {
     let filled =
         median(Case { name: "100 tables, 2 GB", data: Data::Pgbench(135), ..usual }, runs).await?;
     let many = median(Case { name: "2,000 tables", tables: 2000, ..usual }, 1).await?;
-    let holds = small[0].max(older[0]) < MAX_PAUSE_SECONDS
-        && [small, older, filled, many].iter().all(|case| case[0] <= case[2] * MAX_PAUSE_RATIO)
-        && huge[0].max(filled[0]) - small[0] < MAX_SECONDS_FOR_DATA
-        && huge[4].max(filled[4]) / small[4] < MAX_MEMORY_RATIO;
+    let mut holds = true;
+    for (name, [pause, ..]) in [("16 to 18", small), ("14 to 17", older)] {
+        holds &= at_most(&format!("pause, {name}, in seconds"), pause, MAX_PAUSE_SECONDS);
+    }
+    for (name, [pause, _, by_hand, ..]) in
+        [("16 to 18", small), ("14 to 17", older), ("2 GB", filled), ("2,000 tables", many)]
+    {
+        holds &= at_most(
+            &format!("pause, {name}, relative to that by hand"),
+            pause / by_hand,
+            MAX_PAUSE_RATIO,
+        );
+    }
+    let [small_pause, .., small_memory] = small;
+    for (name, [pause, .., memory]) in [("500 GB", huge), ("2 GB", filled)] {
+        holds &= at_most(
+            &format!("seconds that {name} add to the pause"),
+            pause - small_pause,
+            MAX_SECONDS_FOR_DATA,
+        );
+        holds &= at_most(
+            &format!("growth of the agent's memory with {name}"),
+            memory / small_memory,
+            MAX_MEMORY_RATIO,
+        );
+    }
     Ok(if holds { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
