@@ -1,19 +1,20 @@
 //! Runs the simulation of a cluster under faults, and prints the seeds that fail.
 //!
 //! `HOWDAH_SIM_SEED=17 cargo nextest run -p howdah-core closed_loop::` runs one seed, and
-//! `HOWDAH_SIM_SEED=0-5000` runs many.
+//! `make long RUN=sim` runs many.
 
 use std::collections::BTreeMap;
 use std::convert::identity;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use howdah_core::Settings;
 use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::level::V0_4_0;
+use howdah_core::{FEATURE_LEVEL, Settings};
+use howdah_testkit::short_or_long;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 use howdah_testkit::sim::{Exception, Sim};
 
-const SEEDS: &str = "0-300";
 /// Each of these jobs must run for at least one seed. Otherwise, the simulation tests too little.
 const JOBS: [&str; 14] = [
     "Initdb",
@@ -36,7 +37,7 @@ const JOBS: [&str; 14] = [
 fn seeds() -> std::ops::Range<u64> {
     let wanted =
         std::env::var_os("HOWDAH_SIM_SEED").map(|seed| seed.to_string_lossy().into_owned());
-    let text = wanted.unwrap_or_else(|| SEEDS.to_owned());
+    let text = wanted.unwrap_or_else(|| short_or_long("1", "0-300").to_owned());
     let number = |text: &str| text.parse::<u64>().expect("HOWDAH_SIM_SEED is N or FROM-TO");
     match text.split_once('-') {
         Some((from, to)) => number(from)..number(to),
@@ -417,7 +418,7 @@ fn a_standby_cluster_follows_its_source_and_is_promoted() {
     assert!(seeds().count() < 100 || situations.contains_key("it is promoted during the faults"));
 }
 
-fn with_lasting_faults(seed: u64, has_sites: bool) -> Sim {
+fn in_drawn_mode(seed: u64) -> Settings {
     let modes = [
         (Mode::Off, false),
         (Mode::On, false),
@@ -426,7 +427,11 @@ fn with_lasting_faults(seed: u64, has_sites: bool) -> Sim {
         (Mode::Quorum, true),
     ];
     let (mode, is_strict) = modes[seed as usize % modes.len()];
-    let sim = Sim::with(seed, in_mode(mode, is_strict));
+    in_mode(mode, is_strict)
+}
+
+fn with_lasting_faults(seed: u64, has_sites: bool) -> Sim {
+    let sim = Sim::with(seed, in_drawn_mode(seed));
     if has_sites { sim.with_sites(2) } else { sim }.with_support().with_lasting_faults()
 }
 
@@ -468,4 +473,47 @@ fn writes_resume_despite_lasting_faults() {
 #[test]
 fn writes_resume_with_two_sites() {
     writes_resume(true);
+}
+
+/// The seed chooses one of the other variants. Their number has no common divisor with that of the modes, and is odd.
+fn during_an_upgrade(seed: u64, level: u32) -> Sim {
+    let sim = Sim::at_level(seed, in_drawn_mode(seed), level);
+    match seed % 9 {
+        0 => sim.with_support(),
+        1 => sim.with_support().with_lasting_faults(),
+        2 => sim.with_sites(2).with_support().with_lasting_faults(),
+        3 => sim.with_membership().with_support(),
+        4 => sim.with_careless_operator().with_support(),
+        5 => sim.with_changing_settings().with_restores().with_support(),
+        6 => sim.with_sequences().with_support(),
+        7 => sim.with_upgrades().with_support(),
+        _ => Sim::with_drawn_layout_at_level(seed, level),
+    }
+}
+
+fn both_promises_hold_during_an_upgrade_from(level: u32) {
+    let totals = run_seeds(|seed| during_an_upgrade(seed, level));
+    check_exceptions(&totals, 10);
+    check_commits(&totals);
+    let count = |situation| totals.situations.get(situation).copied().unwrap_or(0);
+    let (raised, in_elections) = (
+        count("it raises the feature level"),
+        count("it raises the feature level during an election"),
+    );
+    assert!(
+        seeds().count() < 5 || raised * 2 > seeds().count(),
+        "the level rose only {raised} times"
+    );
+    assert!(seeds().count() <= 100 || in_elections > 0, "the level never rose during an election");
+}
+
+#[test]
+fn rolling_upgrade_from_the_previous_version() {
+    both_promises_hold_during_an_upgrade_from(FEATURE_LEVEL - 1);
+}
+
+/// The rules of elections differ at this level.
+#[test]
+fn rolling_upgrade_from_version_0_4_0() {
+    both_promises_hold_during_an_upgrade_from(V0_4_0);
 }

@@ -146,18 +146,25 @@ fn timings(ttl_ms: u64) -> Timings {
 pub struct Clocks {
     pub budget: Budget,
     pub rules: SafetyRules,
+    /// That of all members.
+    pub feature_level: u32,
     pub counts: Counts,
 }
 
 impl Clocks {
     /// A model with all safety rules.
     pub fn new(budget: Budget) -> Self {
-        Self { budget, rules: ALL, counts: Counts::of(&KINDS) }
+        Self {
+            budget,
+            rules: ALL,
+            feature_level: howdah_core::FEATURE_LEVEL,
+            counts: Counts::of(&KINDS),
+        }
     }
 
     fn start(&self, rates: &[u16]) -> World {
         let settings = Settings { ttl_ms: TTL_MS, ..Settings::default() };
-        let log = LogState::new(founded(settings, self.budget.members));
+        let log = LogState::new(founded(settings, self.budget.members, self.feature_level));
         let member = |(id, rate): (Id, &u16)| Member {
             rate: *rate,
             guard: howdah_guard::lease::Lease::new(),

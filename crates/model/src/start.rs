@@ -14,17 +14,13 @@ pub const SYSTEM: u64 = 7_512_000_001;
 pub const FIRST: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
 
 /// A group whose first member has the first epoch, but has not renewed its lease yet.
-pub fn founded(settings: Settings, members: Id) -> ClusterState {
+pub fn founded(settings: Settings, members: Id, feature_level: u32) -> ClusterState {
     let (at, scope, cluster_id) = (WallTime(0), "model".to_owned(), ClusterId(1));
     let mut state = ClusterState::default();
     apply_all(&mut state, [Command::from(FoundGroup { cluster_id, scope, settings })]);
     let announced = (0..members).map(|id| {
         let node_id = NodeId(u64::from(id) + 1);
-        let member = howdah_core::Member {
-            node_id,
-            feature_level: howdah_core::FEATURE_LEVEL,
-            ..Default::default()
-        };
+        let member = howdah_core::Member { node_id, feature_level, ..Default::default() };
         Command::from(UpsertMember { name: name(id), member, at })
     });
     apply_all(&mut state, announced);

@@ -200,7 +200,7 @@ impl Model for Supporters {
     type Action = Act;
 
     fn init_states(&self) -> Vec<World> {
-        let log = LogState::new(founded(Settings::default(), 3));
+        let log = LogState::new(founded(Settings::default(), 3, howdah_core::FEATURE_LEVEL));
         vec![World {
             time: 0,
             applied: log.clone(),

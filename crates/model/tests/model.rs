@@ -4,8 +4,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use howdah_core::Settings;
 use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::level::V0_4_0;
+use howdah_core::{FEATURE_LEVEL, Settings};
 use howdah_model::explore::{Counts, Explored, explore};
 use howdah_model::{Budget, Clocks, KINDS};
 use howdah_testkit::sim::explore::{Explorer, Scenario};
@@ -15,8 +16,10 @@ use howdah_testkit::sim::explore::{Explorer, Scenario};
 const LIMIT: Duration = Duration::from_secs(1500);
 
 /// The scenarios, the longest first.
-const SCENARIOS: [(Scenario, Mode); 7] = [
+const SCENARIOS: [(Scenario, Mode); 9] = [
     (Scenario::MachineCrash, Mode::On),
+    (Scenario::UpgradeFrom(FEATURE_LEVEL - 1), Mode::Quorum),
+    (Scenario::UpgradeFrom(V0_4_0), Mode::Quorum),
     (Scenario::Isolation, Mode::Quorum),
     (Scenario::FetchWal, Mode::Quorum),
     (Scenario::PostgresCrash, Mode::Quorum),
@@ -84,6 +87,8 @@ fn two_members_never_write_at_the_same_time() {
         clocks.counts = counts.clone();
         holds(what, &explore(clocks, LIMIT));
     }
+    let during_upgrade = Clocks { feature_level: FEATURE_LEVEL - 1, ..Clocks::new(bound) };
+    holds("the previous feature level", &explore(during_upgrade, LIMIT));
     println!("{counts}");
     assert!(counts.never().is_empty(), "these steps never occurred: {:?}", counts.never());
 }

@@ -68,6 +68,10 @@ impl Chance {
         }
     }
 
+    pub fn is_exploration(&self) -> bool {
+        matches!(self.source, Source::Exploration(_))
+    }
+
     pub fn is_script(&self) -> bool {
         self.source == Source::Script
     }

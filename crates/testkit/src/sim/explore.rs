@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use howdah_core::cluster::command::RequestSwitchover;
+use howdah_core::level::V0_4_0;
 use howdah_core::member::Random;
-use howdah_core::{Command, MemberName, Settings, WallTime};
+use howdah_core::{Command, FEATURE_LEVEL, MemberName, Settings, WallTime};
 
 use super::chance::{Deviation, Source};
 use super::faults::Fault;
@@ -38,10 +39,15 @@ pub enum Scenario {
     SiteSwitchover,
     /// The leader is lost, and only a standby with the tag `nofailover` has its last commits.
     FetchWal,
+    /// The standbys have the new version of Howdah. The leader's machine crashes, and returns with it, too, so that the
+    /// feature level rises from this one at about the time of the election.
+    UpgradeFrom(u32),
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 7] = [
+    pub const ALL: [Scenario; 9] = [
+        Scenario::UpgradeFrom(FEATURE_LEVEL - 1),
+        Scenario::UpgradeFrom(V0_4_0),
         Scenario::FetchWal,
         Scenario::SiteSwitchover,
         Scenario::Switchover,
@@ -74,6 +80,14 @@ impl Scenario {
                 sim.run_for(STEP * 2)?;
                 sim.tag(&donor, |tags| tags.nofailover = true);
                 (Fault::MachineCrash, 8, 4, 3)
+            }
+            Scenario::UpgradeFrom(_) => {
+                for name in sim.names.clone().iter().filter(|name| **name != leader) {
+                    sim.install_new_version(name);
+                }
+                sim.run_for(seconds(1))?;
+                sim.install_new_version(&leader);
+                (Fault::MachineCrash, 5, 4, 3)
             }
             Scenario::MachineCrash => (Fault::MachineCrash, 6, 4, 4),
             Scenario::PostgresCrash => (Fault::PostgresCrash, 0, 0, 3),
@@ -117,7 +131,7 @@ impl Explorer {
     /// # Errors
     /// The first run that failed.
     pub fn explore(&mut self, scenario: Scenario, settings: Settings) -> Result<(), String> {
-        let mut sim = healthy(settings, matches!(scenario, Scenario::SiteSwitchover))?;
+        let mut sim = healthy(settings, scenario)?;
         let takes = scenario.begin(&mut sim)?;
         self.deviate(sim, takes, self.deviations)
     }
@@ -154,12 +168,13 @@ impl Default for Explorer {
 }
 
 /// A cluster that has been running for some time.
-fn healthy(settings: Settings, has_sites: bool) -> Result<Sim, String> {
+fn healthy(settings: Settings, scenario: Scenario) -> Result<Sim, String> {
     let members = ["n1", "n2", "n3"].map(MemberName::from);
-    let mut sim = Sim::scripted(settings, &members, 0);
+    let level = if let Scenario::UpgradeFrom(level) = scenario { level } else { FEATURE_LEVEL };
+    let mut sim = Sim::scripted_at_level(settings, &members, 0, level);
     sim.chance.source = Source::Exploration(Deviation::default());
     sim.run_until_healthy()?;
-    if has_sites {
+    if matches!(scenario, Scenario::SiteSwitchover) {
         sim = sim.with_sites(2);
         sim.run_until_healthy()?;
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_core::cluster::election::fetch::Fetch;
+use howdah_core::level::V0_5_0;
 use howdah_core::member::host::Answer;
 use howdah_core::{BootInstant, ClusterState, MemberName};
 
@@ -17,7 +18,8 @@ const KNOWN_AFTER: Duration = Duration::from_secs(3);
 pub(super) struct Donors {
     /// Since when each member has been reachable and undisturbed, with data of the cluster.
     steady_since: BTreeMap<MemberName, BootInstant>,
-    /// In the open election, a fetch or a ballot may have failed or been slow, or a member may have lacked a status.
+    /// In the open election, a fetch or a ballot may have failed or been slow, a member may have lacked a status,
+    /// or the feature level has permitted no fetch.
     is_disturbed: bool,
 }
 
@@ -61,7 +63,7 @@ impl Sim {
     /// Called in each step.
     pub(super) fn observe_donors(&mut self) {
         let now = self.now;
-        let mut is_disturbed = self.faults_active;
+        let mut is_disturbed = self.faults_active || self.state.feature_level < V0_5_0;
         for (name, machine) in &self.machines {
             let is_steady = machine.can_send(now)
                 && now

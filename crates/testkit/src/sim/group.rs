@@ -179,7 +179,7 @@ impl Sim {
     }
 
     fn record_node(&mut self, name: &MemberName, node_id: NodeId) {
-        let (name, at, feature_level) = (name.clone(), WallTime(0), howdah_core::FEATURE_LEVEL);
+        let (name, at, feature_level) = (name.clone(), WallTime(0), self.installed_level(name));
         let tags = self.sites.tags_of(&name);
         let member = howdah_core::Member { node_id, feature_level, tags, ..Default::default() };
         self.commit(if name.as_str() == WITNESS {

@@ -22,6 +22,11 @@ impl Sim {
     /// One to three sites with one to three servers each. Half of the clusters have a witness, which can be alone at its site,
     /// and a fifth begin as standby clusters.
     pub fn with_drawn_layout(seed: u64) -> Self {
+        Self::with_drawn_layout_at_level(seed, howdah_core::FEATURE_LEVEL)
+    }
+
+    /// See [`Sim::at_level`].
+    pub fn with_drawn_layout_at_level(seed: u64, level: u32) -> Self {
         let mut random = Random(!seed);
         let mut below = |limit: usize| (random.draw() % limit as u64) as usize;
         let servers: Vec<usize> = (0..=below(3)).map(|_| 1 + below(3)).collect();
@@ -36,6 +41,7 @@ impl Sim {
         let mut sim = Self::without_members(
             seed,
             if follows_source { of_standby_cluster(settings) } else { settings },
+            level,
         );
         sim.sites.count = servers.len().max(witness.map_or(0, |site| site + 1));
         sim.sites.of_witness = witness.map(|site| [DEFAULT_SITE, SECOND, THIRD][site]);

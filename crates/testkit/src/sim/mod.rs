@@ -33,6 +33,7 @@ mod procedures;
 mod recovery;
 mod requests;
 mod restore;
+mod rollout;
 pub(crate) mod script;
 mod sequences;
 mod settings;
@@ -57,8 +58,8 @@ use howdah_core::member::reason::Reason;
 use howdah_core::member::{Config, Random};
 use howdah_core::procedure::{CurrentStep, Restore};
 use howdah_core::{
-    BootInstant, ClusterId, ClusterState, Command, Epoch, MemberName, NodeId, Profile, Settings,
-    Timeline, Timings, WallTime,
+    BootInstant, ClusterId, ClusterState, Command, Epoch, FEATURE_LEVEL, MemberName, NodeId,
+    Profile, Settings, Timeline, Timings, WallTime,
 };
 
 pub use availability::Exception;
@@ -128,6 +129,7 @@ pub struct Sim {
     changes_tags: bool,
     restores: restore::Restores,
     upgrades: upgrade::Upgrades,
+    rollout: rollout::Rollout,
     sites: sites::Sites,
     stores: stores::Stores,
     /// The source, if the cluster begins as a standby cluster.
@@ -151,12 +153,17 @@ pub struct Sim {
 impl Sim {
     /// A cluster of three members with empty data directories and these settings.
     pub fn with(seed: u64, settings: Settings) -> Self {
-        let mut sim = Self::without_members(seed, settings);
+        Self::at_level(seed, settings, FEATURE_LEVEL)
+    }
+
+    /// The same cluster at this feature level. If that is an earlier one, the members are upgraded during the run.
+    pub fn at_level(seed: u64, settings: Settings, level: u32) -> Self {
+        let mut sim = Self::without_members(seed, settings, level);
         ["n1", "n2", "n3"].into_iter().for_each(|name| sim.add_member(name.into()));
         sim
     }
 
-    fn without_members(seed: u64, settings: Settings) -> Self {
+    fn without_members(seed: u64, settings: Settings, level: u32) -> Self {
         let timings = Timings::for_profile(Profile::Default, Profile::Default.ttl())
             .expect("the default profile is valid");
         let mut sim = Self {
@@ -181,6 +188,7 @@ impl Sim {
             changes_tags: false,
             restores: restore::Restores::default(),
             upgrades: upgrade::Upgrades::default(),
+            rollout: rollout::Rollout::new(seed, level),
             sites: sites::Sites::default(),
             stores: stores::Stores::default(),
             foreign: None,
@@ -208,7 +216,7 @@ impl Sim {
         let member = howdah_core::Member {
             node_id: NodeId(self.machines.len() as u64 + 1),
             tags: self.sites.tags_of(&name),
-            feature_level: howdah_core::FEATURE_LEVEL,
+            feature_level: self.installed_level(&name),
             ..Default::default()
         };
         self.machines.insert(name.clone(), Machine::default());
@@ -226,6 +234,7 @@ impl Sim {
             self.faults_active = self.now >= faults.0;
             self.checked_step()?;
         }
+        self.complete_rollout();
         self.faults_active = false;
         self.await_writes()?;
         if self.report.exception.is_none() && self.lose_leader() {
@@ -259,6 +268,7 @@ impl Sim {
             {
                 self.report.recovered_after = since.since(faults_ended);
                 self.check_takeover()?;
+                self.check_feature_level()?;
                 self.run_everyday_command()?;
                 return Ok(self.report);
             }
@@ -325,6 +335,7 @@ impl Sim {
         self.tidy_after_upgrades();
         self.run_group();
         self.start_agents();
+        self.run_rollout();
         self.deliver();
         self.promote_late();
         self.run_source();

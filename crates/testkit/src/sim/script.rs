@@ -78,7 +78,16 @@ pub(crate) struct Contents {
 impl Sim {
     /// A cluster of these members, for a script.
     pub(crate) fn scripted(settings: Settings, members: &[MemberName], expected: usize) -> Self {
-        let mut sim = Self::with(0, settings.clone());
+        Self::scripted_at_level(settings, members, expected, howdah_core::FEATURE_LEVEL)
+    }
+
+    pub(super) fn scripted_at_level(
+        settings: Settings,
+        members: &[MemberName],
+        expected: usize,
+        level: u32,
+    ) -> Self {
+        let mut sim = Self::at_level(0, settings.clone(), level);
         sim.machines.clear();
         (sim.state, sim.first_state) = Default::default();
         sim.first_state = 1;
