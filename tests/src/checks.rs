@@ -231,7 +231,7 @@ pub fn open_sessions(cluster: &Cluster, index: usize, count: usize) -> Result<Ve
     let dsn = format!("host={} port={} user=tester dbname=postgres", member.host, member.pg_port);
     let open = |_| {
         let mut psql = Command::new(cluster.test_env.bin_dir.join("psql"));
-        psql.args(["-X", "-q", "-d", &dsn, "-c", "SELECT pg_sleep(120)"]);
+        psql.args(["-X", "-q", "-d", &dsn, "-c", "SELECT pg_sleep(3600)"]);
         psql.env("PGPASSWORD", crate::cluster::PASSWORD);
         psql.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         psql.spawn().map(KillOnDrop).context("psql")

@@ -17,13 +17,14 @@ use howdah_rpc::control::{
     Progress, ReinitRequest, RestartRequest, ResumeRequest, StatusRequest, SwitchoverRequest,
     UnfenceRequest,
 };
+use tokio::time::error::Elapsed;
 use tonic::transport::Channel;
 
 use crate::keys;
 use crate::member::Member;
 use crate::net::Net;
 use crate::options::Options;
-use crate::test_env::{TestEnv, wait_for, wait_up_to};
+use crate::test_env::{PATIENCE, TestEnv, wait_for};
 
 /// Password of role `tester`.
 pub const PASSWORD: &str = "for-tests-only";
@@ -111,9 +112,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts a cluster with the role `tester` and the table `t(id)`.
+    /// Starts a cluster with the role `tester` and the table `t(id)`, and with [`Options::patient`].
     pub async fn healthy(test: &str, options: Options) -> Result<Self> {
-        let mut cluster = Self::new(test, options)?;
+        let mut cluster = Self::new(test, options.patient())?;
         cluster.start_all().await?;
         Ok(cluster)
     }
@@ -180,6 +181,20 @@ impl Cluster {
 
     /// The status of the cluster as one member reports it.
     pub async fn status_of(&self, index: usize) -> Result<ClusterStatus> {
+        // A member in a namespace may be cut off, and a suspended one does not answer either. Any other is only slow.
+        let member = &self.members[index];
+        let began = Instant::now();
+        loop {
+            let status = self.quick_status_of(index).await;
+            let is_late = status.as_ref().is_err_and(|why| why.is::<Elapsed>());
+            let may_answer = || member.netns.is_none() && member.agent().is_ok_and(can_run);
+            if !is_late || began.elapsed() >= PATIENCE || !may_answer() {
+                return status;
+            }
+        }
+    }
+
+    async fn quick_status_of(&self, index: usize) -> Result<ClusterStatus> {
         // Tests poll the status, so the connection is kept. After an error, it may lead to a process that is gone.
         let kept = self.status_clients().remove(&index);
         let mut client = kept.map_or_else(|| self.client(index), Ok)?;
@@ -230,15 +245,15 @@ impl Cluster {
     }
 
     /// The status of the cluster as reported by the first member that has a quorum. Even in a healthy cluster, no member has
-    /// one while the Raft leadership is transferred, so this waits for a moment.
+    /// one while the Raft leadership is transferred, so this waits for one.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        wait_up_to("a member has a quorum", Duration::from_secs(3), || self.present_status()).await
+        wait_for("a member has a quorum", || self.present_status()).await
     }
 
     async fn present_status(&self) -> Result<ClusterStatus> {
         let mut last = anyhow::anyhow!("there are no members");
         for index in 0..self.members.len() {
-            match self.status_of(index).await {
+            match self.quick_status_of(index).await {
                 // A new node has a quorum before it has received the log.
                 Ok(status) if status.quorum && !status.members.is_empty() => return Ok(status),
                 Ok(_) => last = anyhow::anyhow!("{} has no quorum", self.members[index].name),
@@ -261,7 +276,7 @@ impl Cluster {
         let mut last = anyhow::anyhow!("there are no members");
         for (index, member) in self.members.iter().enumerate() {
             let name = &member.name;
-            match self.status_of(index).await {
+            match self.quick_status_of(index).await {
                 Ok(status) if !status.quorum => last = anyhow::anyhow!("{name} has no quorum"),
                 Ok(status) if status.not_writable_because.is_empty() => {
                     return self.index(&status.leader);
@@ -518,6 +533,11 @@ ensure!(count >= near.count() - 1, "{count} standbys stream from the leader");
     }
 }
 
+/// Whether the process is neither suspended, nor waiting for a disk.
+fn can_run(pid: i32) -> bool {
+    crate::process::status_line(pid, "State").is_ok_and(|state| state.starts_with(['R', 'S']))
+}
+
 /// Whether quorum commit is on, and no tag can keep this member out of the quorum.
 fn belongs_to_quorum(status: &ClusterStatus, member: &howdah_rpc::control::Member) -> bool {
     let tags = ["nosync", "nofailover", "nostream", "replicatefrom"];
@@ -550,7 +570,7 @@ impl Drop for Cluster {
             member.kill_processes();
         }
         if failed {
-            eprintln!("the test failed; its files are in {}", self.test_env.dir.display());
+            eprintln!("the test failed; its logs are in {}", self.test_env.kept_dir().display());
             self.members.iter().chain(&self.witness).for_each(crate::post_mortem::print_log);
         } else if std::env::var_os("HOWDAH_TEST_KEEP").is_none() {
             let _ = std::fs::remove_dir_all(&self.test_env.dir);

@@ -6,11 +6,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::cluster::Cluster;
 use crate::manager;
 use crate::seeded_rng::SeededRng;
+use crate::test_env::wait_for;
 
 const LIBRARY: &str = "libhowdah_test_shim.so";
 
@@ -62,6 +63,23 @@ impl Disks {
     /// Lets each `fsync` fail during `length`. A member ends if its Raft store fails; it is then started again.
     pub async fn fail(&self, cluster: &mut Cluster, index: usize, length: Duration) -> Result<()> {
         self.disturb(cluster, index, length, "fail").await
+    }
+
+    /// Like [`Self::fail`], until the member has logged this text.
+    pub async fn fail_until_logged(
+        &self,
+        cluster: &mut Cluster,
+        index: usize,
+        text: &str,
+    ) -> Result<()> {
+        self.set_behavior(index, "fail")?;
+        wait_for(text, || async {
+            ensure!(cluster.members[index].log().contains(text), "it is not in the log");
+            Ok(())
+        })
+        .await?;
+        // A service manager starts the member again while the disk still fails.
+        self.fail(cluster, index, Duration::from_secs(3)).await
     }
 
     /// Like [`Self::fail`], but each write to a file stores only the first half of the data, and fails.

@@ -127,7 +127,7 @@ impl Member {
         let profile = if *ttl < 5 { "fast" } else { "default" };
         let partners = partners.join(", ");
         let small = if options.has_small_servers {
-            "    shared_buffers: 16MB\n    max_connections: 40\n"
+            "    shared_buffers: 16MB\n    max_connections: 40\n    jit: false\n"
         } else {
             ""
         };

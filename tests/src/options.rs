@@ -14,7 +14,7 @@ pub struct Options {
     pub synchronous_mode: Option<String>,
     /// The value of `synchronous_mode_strict`.
     pub is_strict: bool,
-    /// The servers have less memory and fewer connections than by default.
+    /// The servers have less memory and fewer connections than by default, and load no JIT compiler.
     pub has_small_servers: bool,
     /// Additional flags of `howdah run`.
     pub flags: Vec<&'static str>,
@@ -54,11 +54,26 @@ impl Options {
         Self { dcs: self.dcs + dcs, ..self }
     }
 
+    /// By default, an early election follows a silence of 0.7 s, which a busy machine can cause. This chooses the longest time
+    /// that is still early, unless the test has chosen one, or judges speed.
+    #[must_use]
+    pub fn patient(self) -> Self {
+        let is_chosen = self.dcs.contains("failover_after") || crate::test_env::judges_speed();
+        if is_chosen || self.mode() == "off" {
+            return self;
+        }
+        let after_ms = self.ttl.min(5) * 500;
+        self.and(&format!(", failover_after: {after_ms}ms"))
+    }
+
+    fn mode(&self) -> &str {
+        let of_init = if self.members >= 3 { "quorum" } else { "off" };
+        self.synchronous_mode.as_deref().unwrap_or(of_init)
+    }
+
     /// The entries of `bootstrap.dcs`.
     pub(crate) fn settings(&self) -> String {
-        let Self { ttl, is_strict, dcs, .. } = self;
-        let of_init = if self.members >= 3 { "quorum" } else { "off" };
-        let mode = self.synchronous_mode.as_deref().unwrap_or(of_init);
+        let (Self { ttl, is_strict, dcs, .. }, mode) = (self, self.mode());
         let strict = if *is_strict { ", synchronous_mode_strict: true" } else { "" };
         format!("ttl: {ttl}, synchronous_mode: {mode}{strict}{dcs}")
     }

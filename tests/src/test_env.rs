@@ -70,6 +70,14 @@ impl TestEnv {
         Ok(Self { dir, howdah: binary(&root)?, bin_dir: postgres_bin()?, port, user })
     }
 
+    /// Where the logs of a failed test are when the run has ended. `tools/with-test-root` copies them there.
+    pub fn kept_dir(&self) -> PathBuf {
+        match (std::env::var_os("HOWDAH_TEST_LOGS"), self.dir.file_name()) {
+            (Some(logs), Some(name)) => Path::new(&logs).join(name),
+            _ => self.dir.clone(),
+        }
+    }
+
     /// Writes a file that only PostgreSQL's user can read.
     pub fn write_private(&self, path: &Path, text: &str) -> Result<()> {
         howdah_pki::files::write(path, text, 0o600)?;

@@ -209,7 +209,7 @@ impl MemberWriter {
             if !matches!(response, Ok(Ok(row)) if row.get(0)) {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(25)).await;
+            tokio::time::sleep((self.pace.pause() * 5).max(Duration::from_millis(25))).await;
         }
     }
 

@@ -144,7 +144,9 @@ async fn the_agent_suspends_postgres_if_the_guard_hangs() -> Result<()> {
 
 #[tokio::test]
 async fn a_witness_and_a_standby_replace_a_leader_early() -> Result<()> {
-    let options = Options { members: 2, witness: true, ..Options::synchronous("quorum", false) };
+    // The lease is so long that the early election comes first, also on a slow machine.
+    let options =
+        Options { members: 2, witness: true, ttl: 30, ..Options::synchronous("quorum", false) };
     let mut cluster = Cluster::healthy("early-witness", options).await?;
     let leader = supported_leader(&cluster).await?;
     let writer = start_writer(&cluster, 50).await?;

@@ -190,7 +190,7 @@ async fn exhausted_connections_and_locked_catalogs_cause_no_restart(
     }
     cluster.wait_for_no_problem(leader).await?;
     let member = &cluster.members[leader];
-    let lock = "BEGIN; LOCK pg_authid IN ACCESS EXCLUSIVE MODE; SELECT pg_sleep(60)";
+    let lock = "BEGIN; LOCK pg_authid IN ACCESS EXCLUSIVE MODE; SELECT pg_sleep(3600)";
     let locking = KillOnDrop(member.psql_command(lock).stdout(Stdio::null()).spawn()?);
     let problem = cluster.wait_for_problem(leader, "lock on a catalog").await?;
     ensure!(problem.contains("pg_locks"), "{problem}");
@@ -365,16 +365,14 @@ async fn standby_is_copied_if_the_primary_has_removed_the_required_wal(
 
 #[tokio::test]
 async fn member_ends_when_fsync_fails_and_rejoins_when_it_works() -> Result<()> {
-    let mut cluster = Cluster::new("sync-fails", Options::synchronous("quorum", true))?;
+    let mut cluster = Cluster::new("sync-fails", Options::synchronous("quorum", true).patient())?;
     let disks = Disks::prepare(&mut cluster)?;
     let disks = disks.context("the library is not built; `make test` builds it")?;
     cluster.start_all().await?;
     let leader = cluster.leader().await?;
     let writer = start_writer(&cluster, 50).await?;
     for index in [(leader + 1) % 3, leader] {
-        disks.fail(&mut cluster, index, Duration::from_secs(4)).await?;
-        let log = cluster.members[index].log();
-        ensure!(log.contains("the Raft store has failed"), "the Raft store did not fail");
+        disks.fail_until_logged(&mut cluster, index, "the Raft store has failed").await?;
         cluster.settle().await?;
         wait_for_ack_after(&writer, Instant::now()).await?;
     }

@@ -76,7 +76,7 @@ async fn check_timelines(cluster: &Cluster) -> Result<()> {
 
 /// Kills an agent at each of these points, in one cluster. Each point has a change of leader that reaches it.
 async fn kill_at(points: &[(&str, Change)]) -> Result<()> {
-    let mut cluster = Cluster::new("deaths", Options::synchronous("quorum", true))?;
+    let mut cluster = Cluster::new("deaths", Options::synchronous("quorum", true).patient())?;
     let failpoint = Failpoint::new(&mut cluster)?;
     cluster.start_all().await?;
     let writer = start_writer(&cluster, 50).await?;
@@ -88,7 +88,7 @@ async fn kill_at(points: &[(&str, Change)]) -> Result<()> {
             cluster.set(if waits_for_lease {
                 "failover_after=off"
             } else {
-                "failover_after=null"
+                "failover_after=2.5"
             })?;
         }
         if waits_for_lease {

@@ -40,11 +40,33 @@ async fn single_processes_end_or_hang() -> Result<()> {
     let mut cluster = Cluster::healthy("processes", Options::default()).await?;
     ask!(
         cluster,
-        killed_agent_is_restarted_without_interrupting_postgresql,
         leader_with_suspended_agent_is_replaced_and_rejoins_as_standby,
         postgresql_ends_if_its_guard_is_killed,
         hanging_postmaster_is_replaced
     );
+    cluster.check_logs()
+}
+
+/// The members must be back before the lease ends. It is long, so that the speed of the machine does not decide this.
+#[tokio::test]
+async fn clients_notice_nothing() -> Result<()> {
+    let options = Options { ttl: 20, ..Options::default().and(", failover_after: 8") };
+    let mut cluster = Cluster::healthy("unnoticed", options).await?;
+    ask!(
+        cluster,
+        failure_of_the_raft_leader_does_not_interrupt_writes,
+        killed_agent_is_restarted_without_interrupting_postgresql
+    );
+    cluster.howdah(&[
+        "edit-config",
+        "--yes",
+        "-s",
+        "synchronous_mode=off",
+        "-s",
+        "failover_after=null",
+    ])?;
+    cluster.wait_for_sync_standbys(&[]).await?;
+    ask!(cluster, killed_agent_is_restarted_without_interrupting_postgresql);
     cluster.check_logs()
 }
 
@@ -53,7 +75,6 @@ async fn other_members_fail() -> Result<()> {
     let mut cluster = Cluster::healthy("others", Options::default()).await?;
     ask!(
         cluster,
-        failure_of_the_raft_leader_does_not_interrupt_writes,
         standby_with_a_restarted_agent_wins_the_first_election,
         cluster_recovers_after_all_members_restart_in_different_orders
     );
@@ -67,7 +88,6 @@ async fn with_asynchronous_replication() -> Result<()> {
         cluster,
         a_crash_of_postgresql_is_repaired_by_a_restart_and_loses_nothing,
         a_switchover_loses_nothing_and_the_old_leader_follows,
-        killed_agent_is_restarted_without_interrupting_postgresql,
         a_leader_whose_guard_hangs_stops_postgresql_before_another_member_leads,
         leader_without_a_quorum_stops_acknowledging_writes_in_time
     );

@@ -175,11 +175,12 @@ async fn without_standbys_writes_wait_only_in_strict_mode(cluster: &Cluster) -> 
     let writer = start_writer(cluster, 50).await?;
     // One standby is sufficient.
     let standbys: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-    cluster.members[standbys[0]]
-        .signal(cluster.members[standbys[0]].postmaster()?, Signal::SIGSTOP)?;
+    let standby = &cluster.members[standbys[0]];
+    let postmaster = standby.postmaster()?;
+    standby.signal(postmaster, Signal::SIGSTOP)?;
     wait_for_ack_after(&writer, Instant::now()).await?;
-    cluster.members[standbys[0]]
-        .signal(cluster.members[standbys[0]].postmaster()?, Signal::SIGCONT)?;
+    // Its agent may have replaced the hanging server by now.
+    let _ = standby.signal(postmaster, Signal::SIGCONT);
     cluster.settle().await?;
     // Stop both servers. Their agents still run, so that Raft has a majority.
     for index in &standbys {
