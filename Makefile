@@ -4,7 +4,7 @@ SHELL := /bin/bash
 export CARGO_TERM_COLOR ?= auto
 export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
-.PHONY: help demo tour build-demo build release image images dist docs check test test-deploy compat lint supply perf compare idle jepsen takeover long
+.PHONY: help demo tour build release image images dist docs check test test-deploy compat lint supply perf compare idle jepsen takeover long
 
 # Like a cluster from `howdah init`. `howdah demo` itself keeps the default on which existing scripts rely.
 DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode quorum) $(ARGS)
@@ -12,15 +12,11 @@ DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode qu
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.* ## /\1\t/p' Makefile | expand -t 13
 
-demo: build-demo ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
+demo: build ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
 	./target/debug/howdah demo $(DEMO_ARGS)
 
-tour: build-demo ## run the demo with five faults, and measure the outages
+tour: build ## run the demo with five faults, and measure the outages
 	./target/debug/howdah demo --tour $(DEMO_ARGS)
-
-build-demo:
-	@tools/needs build postgres
-	@tools/build demo
 
 build: ## build target/debug/howdah
 	@tools/needs build postgres
@@ -53,7 +49,6 @@ dist: ## build the archive, the .deb and the .rpm in target/dist
 docs: ## build the manual as a book with a search, in target/book
 	@tools/docs
 
-check: export HOWDAH_SIM_SEED = 0-20
 check: ## run lints, unit tests, golden scripts and a short simulation, for use while editing
 	@tools/needs build nextest
 	tools/wording
@@ -62,8 +57,8 @@ check: ## run lints, unit tests, golden scripts and a short simulation, for use 
 	cargo nextest run --locked --all-features --lib --test core -E 'not test(/^fault_injection::/)'
 	cargo nextest run --locked -p howdah-repository-tests
 
-test: ## run the basic tests, or those of any tier with TESTS in their names; PG: the version of PostgreSQL
-	@HOWDAH_TEST_PG=$(PG) tools/test $(if $(TESTS),selected $(TESTS),basic)
+test: ## run the basic tests, or those of any tier with TESTS in their names; PG: the version of PostgreSQL; LONG=1: TESTS as in CI
+	@HOWDAH_TEST_PG=$(PG) $(if $(and $(TESTS),$(LONG)),HOWDAH_TEST_LONG=1) tools/test $(if $(TESTS),selected $(TESTS),basic)
 
 test-deploy: ## test Kubernetes, the Compose files, the packages, all upgrades, all versions of PostgreSQL, and further clusters
 	@tools/test deploy

@@ -11,6 +11,7 @@ use howdah_core::cluster::command::BeginRemoval;
 use howdah_core::cluster::recovery::Plan;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::{Outcome, level};
+use howdah_testkit::short_or_long;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 use howdah_testkit::sim::trial::{Disturbance, FOR_GOOD};
 use howdah_testkit::sim::{Fault, Sim};
@@ -70,6 +71,7 @@ fn activities() -> Vec<(Activity, Sim)> {
 #[test]
 fn dry_run_and_log_agree_and_each_permitted_pair_ends_well() {
     let mut failures = Vec::new();
+    let mut is_run_to_its_end = (0..short_or_long(16, 1)).cycle().map(|turn| turn == 0);
     for (activity, cluster) in activities() {
         let state = cluster.state();
         for (request, _) in REQUESTS {
@@ -88,8 +90,10 @@ fn dry_run_and_log_agree_and_each_permitted_pair_ends_well() {
             if is_permitted {
                 let remains = sim.state().activities().any(|it| it == activity);
                 assert!(!remains || activity.answer(request) != Answer::Cancel, "{pair}");
-                failures
-                    .extend(sim.finish_activities().err().map(|trace| format!("{pair}: {trace}")));
+                if is_run_to_its_end.next() == Some(true) {
+                    let trace = sim.finish_activities().err();
+                    failures.extend(trace.map(|trace| format!("{pair}: {trace}")));
+                }
             }
         }
     }
@@ -149,7 +153,9 @@ fn the_forecast_of_a_takeover_comes_true_in_each_layout() {
         ("n1 n2 d1 d2", "", "", ""),
         ("n1 n2 w d1 d2", "d1 d2", "", "n2"),
     ] {
-        for synchronous_mode in [Mode::Off, Mode::On, Mode::Quorum] {
+        for synchronous_mode in
+            short_or_long(vec![Mode::Quorum], vec![Mode::Off, Mode::On, Mode::Quorum])
+        {
             let settings = howdah_core::Settings { synchronous_mode, ..Default::default() };
             let mut sim = Sim::settled(settings, members).unwrap();
             sim.tag(&tagged.into(), |tags| tags.nofailover = true);

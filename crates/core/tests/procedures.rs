@@ -8,6 +8,7 @@ use howdah_core::status::CopyProgress;
 use howdah_core::{
     ClusterState, Command, Member, OperationError, Outcome, Rejection, Settings, WallTime,
 };
+use howdah_testkit::short_or_long;
 use howdah_testkit::sim::Sim;
 use howdah_testkit::sim::interruptions::{Interruption, Subject};
 use howdah_testkit::situations::Situation;
@@ -22,7 +23,8 @@ fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
         assert!(usual.is_done && usual.moves >= 4, "{subject:?}: {usual:?}");
         for interruption in Interruption::ALL {
             let mut undone = Vec::new();
-            for number in 1..=usual.moves {
+            let middle = usual.moves / 2;
+            for number in short_or_long(middle..=middle, 1..=usual.moves) {
                 let case = format!("{subject:?}, {interruption:?} at move {number}");
                 let result = subject.run(&cluster, Some((number, interruption)));
                 let ending = result.unwrap_or_else(|trace| panic!("{case}: {trace}"));
@@ -33,7 +35,9 @@ fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
                 }
             }
             println!("{subject:?}, {interruption:?}: {} moves, undone at {undone:?}", usual.moves);
-            check_undone(subject, interruption, undone.len(), usual.moves);
+            if short_or_long(false, true) {
+                check_undone(subject, interruption, undone.len(), usual.moves);
+            }
         }
     }
 }

@@ -341,7 +341,7 @@ fn check_lineage(state: &ClusterState) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig { cases: howdah_testkit::short_or_long(60, 300), failure_persistence: None, ..Default::default() })]
 
     #[test]
     fn every_command_keeps_the_invariants(steps in steps()) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use howdah_core::Settings;
 use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::sync::choose::Mode;
+use howdah_testkit::short_or_long;
 use howdah_testkit::sim::Fault::{Isolation, MachineCrash};
 use howdah_testkit::sim::Sim;
 use howdah_testkit::sim::trial::{Disturbance, FOR_GOOD};
@@ -39,7 +40,10 @@ pub fn without_link(cluster: &Sim, disturbance: Disturbance) -> Site {
 #[test]
 fn one_failure_during_a_switchover_needs_no_operator() {
     let link_breaks = Disturbance(Isolation, "d1 d2 d3", Duration::from_secs(20));
-    for cluster in [trial(Mode::Quorum, true), trial(Mode::Off, false)] {
+    for (mode, is_strict) in
+        [(Mode::Quorum, true), (Mode::Off, false)].into_iter().take(short_or_long(1, 2))
+    {
+        let cluster = trial(mode, is_strict);
         assert_eq!(moving(&cluster).writable_site(), Ok(Some("dr")));
         for disturbance in [LEADER_IS_LOST, TARGET_IS_LOST, link_breaks] {
             let run = |step| match moving(&cluster)
@@ -49,7 +53,7 @@ fn one_failure_during_a_switchover_needs_no_operator() {
                 Ok(Some(site)) => site,
                 other => panic!("{disturbance:?} at step {step}: {other:?}"),
             };
-            let sites: Vec<_> = (0..STEPS).step_by(2).map(run).collect();
+            let sites: Vec<_> = (0..STEPS).step_by(short_or_long(58, 2)).map(run).collect();
             assert!(matches!(sites[..], ["main", .., "dr"]), "{disturbance:?}: {sites:?}");
         }
     }

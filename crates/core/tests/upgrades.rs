@@ -6,6 +6,7 @@ use howdah_core::Settings;
 use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::cluster::upgrade::WayBack;
+use howdah_testkit::short_or_long;
 use howdah_testkit::sim::Fault::{AgentCrash, Isolation, Lag, MachineCrash};
 use howdah_testkit::sim::Sim;
 use howdah_testkit::sim::trial::{DOWNTIME, Disturbance, FOR_GOOD};
@@ -43,7 +44,7 @@ pub fn outcomes(sim: &Sim, what: Disturbance) -> Result<Vec<(Option<WayBack>, us
         let outcome = sim.disturbed(steps, what)?.end_upgrade();
         outcome.map_err(|trace| format!("{what:?} after {steps} steps: {trace}"))
     };
-    (0..STEPS).map(run).collect()
+    (0..STEPS).step_by(short_or_long(48, 1)).map(run).collect()
 }
 
 #[test]

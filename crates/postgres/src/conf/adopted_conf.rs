@@ -141,6 +141,9 @@ fn last_value(lines: &[String], parameter: &str) -> Option<PathBuf> {
 /// The name in a line, in lower case, and its value as a path.
 pub(super) fn setting(line: &str) -> Option<(String, PathBuf)> {
     let line = line.trim_start();
+    if line.starts_with('#') {
+        return None;
+    }
     let (name, rest) =
         line.split_at(line.find(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c))?);
     let rest = rest.trim_start_matches([' ', '\t', '=']);
