@@ -17,7 +17,7 @@ use super::{FAULTS_LAST, Fault, STEP, Sim};
 
 #[derive(Clone, Debug)]
 pub(super) struct Rollout {
-    first_level: u32,
+    pub first_level: u32,
     upgraded: BTreeSet<MemberName>,
     /// Each machine that is added from now on has the new version, too.
     is_complete: bool,
