@@ -41,7 +41,13 @@ async fn slow_client_slows_down_only_its_own_session() {
         now > 0 && same > 40
     })
     .await;
-    assert!(before < 32 << 20, "{before} bytes are buffered");
+    // Each of the two connections has a buffer at both ends, whose largest size depends on the kernel.
+    let largest = |name: &str| -> usize {
+        let sizes = std::fs::read_to_string(format!("/proc/sys/net/ipv4/{name}")).unwrap();
+        sizes.split_whitespace().next_back().unwrap().parse().unwrap()
+    };
+    let limit = 2 * (largest("tcp_rmem") + largest("tcp_wmem")) + (1 << 20);
+    assert!(before < limit, "{before} bytes are buffered");
     let mut quick = client(write).await;
     assert!(read_bytes(&mut quick, 1_000_000).await.len() >= 1_000_000);
 }
