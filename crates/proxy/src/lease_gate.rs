@@ -18,6 +18,8 @@ use howdah_guard::clock::boot_now;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use crate::login_queue::LoginQueue;
+
 const CLOSED: u64 = 0;
 const NO_DEADLINE: u64 = u64::MAX;
 
@@ -30,6 +32,8 @@ pub struct LeaseGate {
     sessions: Mutex<Sessions>,
     /// Incremented when the last session of a closed gate has ended.
     old_sessions_ended: Arc<watch::Sender<u64>>,
+    /// The clients that have not had an answer from this server yet.
+    pub logins: LoginQueue,
 }
 
 #[derive(Debug, Default)]
@@ -49,7 +53,8 @@ impl LeaseGate {
         old_sessions_ended: Arc<watch::Sender<u64>>,
     ) -> Self {
         let (until_ns, sessions) = (AtomicU64::new(NO_DEADLINE), Mutex::default());
-        let gate = Self { epoch, until: until_ns, sessions, old_sessions_ended };
+        let logins = LoginQueue::default();
+        let gate = Self { epoch, until: until_ns, sessions, old_sessions_ended, logins };
         gate.extend(until);
         gate
     }

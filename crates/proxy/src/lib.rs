@@ -23,6 +23,7 @@ mod header;
 pub mod lease_gate;
 mod listener;
 mod login;
+mod login_queue;
 pub mod packet;
 mod relay;
 pub mod response_filter;

@@ -21,6 +21,7 @@ use crate::connect::Connector;
 use crate::error_response::{CANNOT_CONNECT_NOW, ErrorResponse};
 use crate::lease_gate::LeaseGate;
 use crate::login;
+use crate::login_queue::Turn;
 use crate::route::{Candidate, Routes, Write};
 use crate::sessions::{Fitness, Session, Sessions};
 use crate::waiting::{Client, Wait};
@@ -61,9 +62,18 @@ pub struct Server<'a> {
     pub starting: Counted<'a>,
     /// How long it took to connect.
     pub round_trip: std::time::Duration,
+    /// Its turn in the server's queue of logins, until the server has answered.
+    pub turn: Option<Turn>,
 }
 
 impl Server<'_> {
+    /// Lets the next client begin its login.
+    pub fn has_answered(&mut self) {
+        if self.turn.take().is_some() {
+            self.target.gate.logins.note_answer();
+        }
+    }
+
     /// Closes the connection, and returns the server's name and address.
     pub fn into_target(self) -> Target {
         self.target
@@ -165,12 +175,23 @@ impl Listener {
     /// Connects to a server for `client`. Waits while there is none.
     pub async fn connect(&self, client: Client<'_>) -> Result<Server<'_>, NoServer> {
         let mut wait = Wait::new(self, client);
-        let _slot = wait.acquire_slot().await?;
+        let mut slot = wait.acquire_slot().await?;
         let (mut routing, mut avoid) = (self.routing.clone(), Vec::new());
         loop {
             let current = routing.borrow_and_update().clone();
             let why = match self.target(&current, client.address, &avoid) {
                 Ok(target) => {
+                    let turn = match target.gate.logins.try_turn() {
+                        Some(turn) => turn,
+                        None => {
+                            // A slow server must not delay the clients of the others.
+                            drop(slot);
+                            let turn = wait.for_turn(&target).await?;
+                            slot = wait.acquire_slot().await?;
+                            let Some(turn) = turn else { continue };
+                            turn
+                        }
+                    };
                     let began = std::time::Instant::now();
                     let connected = tokio::select! {
                         connected = self.connector.connect(&target.address) => connected,
@@ -190,6 +211,7 @@ impl Listener {
                                     target,
                                     starting,
                                     round_trip: began.elapsed(),
+                                    turn: Some(turn),
                                 });
                             }
                             continue;

@@ -63,7 +63,7 @@ async fn begin<'a>(
     });
     let ClientStartup { client, peer, server, filter, first } =
         startup::open(listener, counters, client, peer, refusal).await?;
-    let Server { stream: server, target, starting, round_trip } = server;
+    let Server { stream: server, target, starting, round_trip, .. } = server;
     let source = server.local_addr().ok()?;
     let Some(gate_entry) = target.gate.register(handle.clone()) else {
         counters.reset();

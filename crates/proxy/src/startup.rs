@@ -230,6 +230,7 @@ impl<'a> StartupHandshake<'a> {
                 }
                 continue;
             }
+            server.has_answered();
             self.received.drain(..8);
             self.client.write_all(&answer).await?;
             self.server = Some(server);
@@ -255,7 +256,10 @@ impl<'a> StartupHandshake<'a> {
                 first_answer(&mut server.stream, &mut first).await
             };
             let why = match self.has_answered(&server.target, asked).await {
-                true => self.temporary_rejection(&first, &server.target).await,
+                true => {
+                    server.has_answered();
+                    self.temporary_rejection(&first, &server.target).await
+                }
                 false => Some(NO_ANSWER.to_owned()),
             };
             let Some(why) = why else {

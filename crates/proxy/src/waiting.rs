@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 use crate::connect;
 use crate::counters::Counters;
-use crate::listener::{Counted, Listener, NoServer};
+use crate::listener::{Counted, Listener, NoServer, Target};
+use crate::login_queue::Turn;
 
 /// A client that needs a server.
 #[derive(Clone, Copy)]
@@ -50,6 +51,26 @@ impl<'a> Wait<'a> {
         .await?;
         // The semaphore is never closed.
         slot.ok_or(NoServer::ClientGone)
+    }
+
+    /// Waits until the server has answered enough earlier clients; `None` if the route has changed. This takes any time while
+    /// the server makes progress, as it would without a proxy.
+    pub async fn for_turn(&mut self, target: &Target) -> Result<Option<Turn>, NoServer> {
+        let (listener, queue) = (self.listener, &target.gate.logins);
+        self.counted = None;
+        let turn = tokio::select! {
+            biased;
+            () = listener.target_changed(target) => None,
+            turn = queue.turn() => turn,
+            () = connect::closed(self.client.stream) => return Err(NoServer::ClientGone),
+            () = queue.until_stalled(listener.limits.hold_timeout) => {
+                let why = format!("{} at {} answers no new connection", target.name, target.address);
+                return Err(NoServer::Rejected(listener.unavailable(&why)));
+            }
+        };
+        // The time in this queue does not count toward `hold_timeout`.
+        self.client.since = Instant::now();
+        Ok(turn)
     }
 
     /// Waits for `event`. Fails if a limit is exceeded or the client disconnects. `why` is the reason
