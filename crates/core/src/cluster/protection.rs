@@ -20,9 +20,10 @@ pub enum Protection<'a> {
 
 impl ClusterState {
     /// It follows from the settings, so that there is no moment without protection after a bootstrap, a restore, or a
-    /// change of `synchronous_mode`.
+    /// change of `synchronous_mode`. An open election keeps it, because its commits were acknowledged under the old mode.
     pub fn protection(&self) -> Protection<'_> {
-        let is_wanted = self.settings.synchronous_mode != Mode::Off
+        let was_wanted = self.election.as_ref().is_some_and(|open| open.was_synchronous);
+        let is_wanted = (self.settings.synchronous_mode != Mode::Off || was_wanted)
             && self.feature_level >= V0_3_0
             && safety_rules().leader_only;
         match self.sync.record() {

@@ -189,6 +189,9 @@ pub struct Election {
     /// An operator has requested a failover while the election was open.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_requested: bool,
+    /// `synchronous_mode` was on before a change of the settings during this election. Feature level 6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_synchronous: bool,
     pub ballots: BTreeMap<MemberName, Ballot>,
     /// The time at which the election was opened, by the clock of `opened_by`; for display only.
     pub opened_at: WallTime,

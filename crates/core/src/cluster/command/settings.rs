@@ -9,9 +9,10 @@ use super::{Apply, Rejection};
 use crate::cluster::activity::Request;
 use crate::cluster::apply::Entry;
 use crate::cluster::settings_history::SettingsVersion;
+use crate::cluster::sync::choose::Mode;
 use crate::cluster::{ClusterState, EventDetail, Settings};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_2_0, V0_3_0, Versioned};
+use crate::level::{V0_2_0, V0_3_0, V0_6_0, Versioned};
 use crate::text::clip;
 use crate::timings::Timings;
 
@@ -55,6 +56,11 @@ impl Apply for ChangeSettings {
             let members = state.members.keys().cloned().collect();
             state.settings_history.note_slots([&old, &settings], &members);
         }
+        if let Some(open) = &mut state.election
+            && state.feature_level >= V0_6_0
+        {
+            open.was_synchronous |= old.synchronous_mode != Mode::Off;
+        }
         state.settings_history.add(
             &old,
             SettingsVersion { number, at, by: by.clone(), settings },
@@ -77,10 +83,11 @@ impl Apply for ChangeSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::LeaderRecord;
-    use crate::cluster::command::{Command, Outcome};
+    use crate::cluster::command::{Command, OpenElection, Outcome};
+    use crate::cluster::protection::Protection;
     use crate::cluster::settings::PermanentSlot;
     use crate::cluster::settings_history::VERSIONS_KEPT;
+    use crate::cluster::{LeaderRecord, Member, OpenReason};
     use crate::ids::Epoch;
 
     fn change(state: &mut ClusterState, seen: u64, settings: Settings) -> Outcome {
@@ -93,6 +100,27 @@ mod tests {
 
     fn with_ttl(ttl_ms: u64) -> Settings {
         Settings { ttl_ms, ..Settings::default() }
+    }
+
+    #[test]
+    fn an_open_election_keeps_its_protection_when_the_mode_is_turned_off() {
+        let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
+        let leader = Some(LeaderRecord::default());
+        let mut state =
+            ClusterState { settings, leader, feature_level: V0_6_0, ..Default::default() };
+        let open = OpenElection {
+            observed_epoch: Epoch(0),
+            observed_renewals: 0,
+            reason: OpenReason::Released,
+            by: "n1".into(),
+            at: WallTime(0),
+        };
+        state.members.insert("n1".into(), Member { feature_level: V0_6_0, ..Member::default() });
+        assert_eq!(state.apply(1, Command::from(open)), Outcome::Applied);
+        assert_eq!(change(&mut state, 1, Settings::default()), Outcome::Applied);
+        assert_eq!(state.protection(), Protection::LeaderOnly);
+        state.election = None;
+        assert_eq!(state.protection(), Protection::None);
     }
 
     #[test]

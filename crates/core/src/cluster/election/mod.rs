@@ -48,6 +48,7 @@ impl Election {
             preferred: request.and_then(|request| request.candidate.clone()),
             allow_data_loss: request.is_some_and(|request| request.allow_data_loss),
             is_requested: false,
+            was_synchronous: false,
             ballots: BTreeMap::new(),
             opened_at: WallTime::default(),
         }

@@ -167,6 +167,7 @@ fn a_member_that_will_vote_later_does_not_close_the_election() {
         preferred: None,
         allow_data_loss: false,
         is_requested: false,
+        was_synchronous: false,
         ballots: [("n3".into(), ballot)].into(),
         opened_at: Default::default(),
     });
