@@ -34,7 +34,6 @@ async fn postgresql_is_overloaded_or_hangs() -> Result<()> {
     ask!(
         cluster,
         exhausted_connections_and_locked_catalogs_cause_no_restart,
-        clients_that_wait_for_a_hanging_logger_are_reported,
         a_deleted_socket_is_reported_until_a_restart,
         hanging_promotion_is_abandoned_and_another_member_leads
     );
@@ -200,40 +199,6 @@ async fn exhausted_connections_and_locked_catalogs_cause_no_restart(
     cluster.members[leader].signal(lock_holder(cluster, leader)?, Signal::SIGTERM)?;
     cluster.wait_for_no_problem(leader).await?;
     ensure!(cluster.settle().await? == leader, "the leader changed");
-    ensure!(member.postmaster()? == postmaster, "PostgreSQL was restarted");
-    Ok(())
-}
-
-/// The postmaster starts a process for each client, as a busy one does, but these processes hang in their first message.
-async fn clients_that_wait_for_a_hanging_logger_are_reported(cluster: &Cluster) -> Result<()> {
-    let leader = cluster.leader().await?;
-    let member = &cluster.members[leader];
-    cluster.howdah(&["edit-config", "--yes", "-p", "log_connections=on"])?;
-    wait_for("connections are logged", || async {
-        ensure!(member.psql("SHOW log_connections")? == "on", "not yet");
-        Ok(())
-    })
-    .await?;
-    let (postmaster, processes) = (member.postmaster()?, member.processes());
-    let logger = processes.iter().find(|it| it.title.contains(": logger"));
-    let logger = logger.context("PostgreSQL has no logger")?.pid;
-    member.signal(logger, Signal::SIGSTOP)?;
-    let fill = "DO $$ BEGIN RAISE LOG '%', repeat('x', 2000000); END $$";
-    let filling = KillOnDrop(member.psql_command(fill).stdout(Stdio::null()).spawn()?);
-    let clients = async {
-        loop {
-            let _ = tokio::net::TcpStream::connect((member.host.as_str(), member.pg_port)).await;
-            tokio::time::sleep(Duration::from_millis(300)).await;
-        }
-    };
-    let reported = tokio::select! {
-        reported = cluster.wait_for_problem(leader, "no session could be opened") => reported,
-        never = clients => never,
-    };
-    member.signal(logger, Signal::SIGCONT)?;
-    drop(filling);
-    reported?;
-    cluster.wait_for_no_problem(leader).await?;
     ensure!(member.postmaster()? == postmaster, "PostgreSQL was restarted");
     Ok(())
 }

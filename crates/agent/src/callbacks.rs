@@ -38,7 +38,11 @@ impl Reported {
             MemberState::Restarting => true,
             _ if matches!(
                 status.reason.known(),
-                Some(Reason::RestartsToLoadSlot | Reason::RestartsWithHigherLimits)
+                Some(
+                    Reason::RestartsToLoadSlot
+                        | Reason::RestartsWithHigherLimits
+                        | Reason::RestartsForSessions { .. }
+                )
             ) =>
             {
                 true

@@ -326,7 +326,9 @@ fn start_tasks(
     let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
     let reporting = (postgres.probes.clone(), report.clone());
     tasks.spawn("PostgreSQL probe", reporting.clone(), |(it, report)| it.watch(report));
-    tasks.spawn("disk probe", reporting, |(it, report)| it.watch_disk(report));
+    tasks.spawn("disk probe", reporting.clone(), |(it, report)| it.watch_disk(report));
+    tasks
+        .spawn("check of sessions and commits", reporting, |(it, report)| it.watch_clients(report));
     tasks.spawn("regular checks", postgres.clone(), howdah_postgres::problems::watch);
     tasks.spawn("member addresses", context.clone(), member_addresses::run);
     tasks.spawn("member record", context.clone(), |it| {

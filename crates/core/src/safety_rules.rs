@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S13, P1, P2, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13, W1 to W5, P1, P2, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -181,6 +181,10 @@ rules! {
     silent_standbys,
     /// The time limit for PostgreSQL's work begins again whenever it makes progress.
     waits_for_progress,
+    /// A leader whose clients cannot write hands over (W1).
+    lease_needs_writes,
+    /// A leader without standbys resigns only if they report that they cannot connect (W4).
+    resigns_on_evidence,
 }
 
 /// The rules in force: all of them.

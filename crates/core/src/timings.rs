@@ -178,8 +178,24 @@ pub struct Timings {
     pub standby_silence: Duration,
     /// The leader releases the lease if standbys are ready, but none has connected for this time.
     pub standbys_cannot_connect: Duration,
+    /// A standby reports that it cannot connect when it has neither received nor replayed WAL for this time.
+    pub connection_attempts: Duration,
     /// When commits have waited for this time, a member whose rewind gets no connection copies the data instead.
     pub full_leader: Duration,
+
+    // Checks whether clients can write
+    /// The time limit for the login of a check, and for its commit.
+    pub check_step: Duration,
+    /// A standby counts as fit to take over for this time after a check that has passed.
+    pub check_valid: Duration,
+    /// When checks have failed for this time, the member reports it. If logins fail, it gets no more clients.
+    pub checks_reported: Duration,
+    /// When they have failed for this time, the leader hands over, or the server is restarted.
+    pub checks_failed: Duration,
+    /// A failover or a restart has not helped if the checks fail again within this time.
+    pub remedy_helped: Duration,
+    /// A leader that hands over for this reason kills PostgreSQL this long after its last renewal.
+    pub last_shutdown: Duration,
 
     // PostgreSQL
     /// The interval between probes.
@@ -323,7 +339,14 @@ impl Timings {
             standbys_absent: ttl * 2 / 5,
             standby_silence: ttl.max(ms(5000)),
             standbys_cannot_connect: ttl,
+            connection_attempts: ttl * 2 / 5,
             full_leader: ttl * 3,
+            check_step: (ttl / 2).max(ms(2500)),
+            check_valid: ttl.max(ms(5000)),
+            checks_reported: (ttl * 3 / 5).max(ms(3000)),
+            checks_failed: (ttl * 3 / 2).max(ms(7500)),
+            remedy_helped: (ttl * 6).max(ms(30_000)),
+            last_shutdown: ttl * 2 / 5,
             probe_every: ttl / 10,
             probe_timeout: (ttl / 2).max(ms(1000)),
             checkpoint_login: ttl,

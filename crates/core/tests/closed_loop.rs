@@ -475,6 +475,15 @@ fn writes_resume_with_two_sites() {
     writes_resume(true);
 }
 
+#[test]
+fn writes_resume_despite_gray_faults() {
+    let totals = run_seeds(|seed| {
+        let sim = Sim::with(seed, in_drawn_mode(seed)).with_support().with_gray_faults();
+        if seed % 5 == 0 { sim.with_lasting_faults() } else { sim }
+    });
+    check_exceptions(&totals, 30);
+}
+
 /// The seed chooses one of the other variants. Their number has no common divisor with that of the modes, and is odd.
 fn during_an_upgrade(seed: u64, level: u32) -> Sim {
     let sim = Sim::at_level(seed, in_drawn_mode(seed), level);

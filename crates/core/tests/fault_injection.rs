@@ -107,6 +107,15 @@ fn availability() {
 }
 
 #[test]
+fn gray_faults() {
+    for name in ["lease_needs_writes", "resigns_on_evidence"] {
+        assert_seed_detects(name, |seed| {
+            Sim::with(seed, settings(Mode::Quorum, true)).with_gray_faults()
+        });
+    }
+}
+
+#[test]
 fn restores() {
     for name in ["restore_decided", "restore_id"] {
         assert_seed_detects(name, |seed| {

@@ -137,7 +137,7 @@ fn an_outage_begins_with_the_last_evidence_and_not_when_it_is_noticed() {
     for (wal_after_ms, expected_ms) in [(None, 5400), (Some(700), 4700)] {
         let (mut it, mut watch) = (Situation::healthy(), OutageWatch::default());
         let wal_received = wal_after_ms.map(|ms| it.now + Duration::from_millis(ms));
-        let local = LocalEvidence { wal_received, stopped: None };
+        let local = LocalEvidence { wal_received, ..Default::default() };
         for ms in [0, 4000, 1100] {
             it.pass(ms);
             it.status("n3", |_| {});
@@ -162,7 +162,7 @@ fn commits_that_wait_are_an_outage_unless_the_standbys_only_change() {
         observe(&mut watch, &it, &LocalEvidence::default());
         let stopped = Some((it.now, OutageCause::StandbysMissing(Vec::new())));
         it.pass(ms);
-        observe(&mut watch, &it, &LocalEvidence { wal_received: None, stopped });
+        observe(&mut watch, &it, &LocalEvidence { stopped, ..Default::default() });
         assert_eq!(
             observe(&mut watch, &it, &LocalEvidence::default()).map(|it| it.duration_ms),
             expected
@@ -205,7 +205,7 @@ fn an_outage_outlasts_the_restart_of_the_agent() {
     let (mut watch, cause) =
         (OutageWatch::new(Some(it.ago(60_000))), OutageCause::StandbysMissing(Vec::new()));
     let stopped = Some((it.now, cause.clone()));
-    observe(&mut watch, &it, &LocalEvidence { wal_received: None, stopped });
+    observe(&mut watch, &it, &LocalEvidence { stopped, ..Default::default() });
     let outage = observe(&mut watch, &it, &LocalEvidence::default()).unwrap();
     assert_eq!((outage.duration_ms, outage.cause), (60_000, cause));
 }

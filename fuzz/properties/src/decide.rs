@@ -2,12 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use std::time::Duration;
+
 use howdah_core::cluster::event::ReleaseReason;
 use howdah_core::cluster::job::Job;
 use howdah_core::cluster::sync::{CommitQuorum, Standby};
 use howdah_core::member::cascade::WalSource;
 use howdah_core::member::checkpoints::{Checkpoints, Round, Running};
 use howdah_core::member::decide::decide as core_decide;
+use howdah_core::member::health::{Failing, Symptom};
 use howdah_core::member::view::{
     AgentView, ClusterData, DataView, Failure, LeaseView, LocalView, PgView, Replay, RunningPg,
     Stopping, SyncView, View,
@@ -212,6 +215,17 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         promoted_by_hand: draw.byte().is_multiple_of(8).then_some(Timeline(2)),
         useless_copies: (0..draw.byte() % 5).map(|_| instant(draw)).collect(),
         leader_is_full: draw.flag(),
+        failing: draw.byte().is_multiple_of(4).then(|| Failing {
+            since: instant(draw),
+            repeated_at: instant(draw),
+            lasted: Duration::from_secs(draw.byte().into()),
+            symptom: if draw.flag() { Symptom::NeedsRestart } else { Symptom::NoCommits },
+            cause: Diagnostic("no answer".into()),
+        }),
+        checked_since: draw.flag().then(|| instant(draw)),
+        standby_fit_since: draw.flag().then(|| instant(draw)),
+        primary_since: draw.flag().then(|| instant(draw)),
+        restarted: draw.flag().then(|| u32::from(draw.byte())),
     }
 }
 

@@ -62,8 +62,10 @@ fn sync(call: c_long, fd: c_int) -> c_int {
         Mode::Normal | Mode::Tear => {}
         Mode::Slow(ms) => {
             let time = libc::timespec { tv_sec: ms / 1000, tv_nsec: ms % 1000 * 1_000_000 };
-            // SAFETY: the time is valid, and a null pointer means that the remaining time is not needed.
-            unsafe { libc::nanosleep(&raw const time, std::ptr::null_mut()) };
+            // A process that waits for a disk is not in `nanosleep`, which PostgreSQL uses when it polls.
+            let (word, wait) = (0_u32, libc::FUTEX_WAIT | libc::FUTEX_PRIVATE_FLAG);
+            // SAFETY: both pointers are valid during the call, which ends at the time limit or with a signal.
+            unsafe { libc::syscall(libc::SYS_futex, &raw const word, wait, 0, &raw const time) };
         }
         Mode::Fail => {
             // SAFETY: errno belongs to this thread.

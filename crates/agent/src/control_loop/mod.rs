@@ -203,6 +203,7 @@ impl ControlLoop {
             self.carry_out(effect);
         }
         self.context.postgres.probes.set_probe_often(self.member.is_awaited());
+        self.context.postgres.probes.order_checks(self.member.check_order());
         self.log_decision();
         self.note_reason_of_job();
         self.report_problems();
@@ -368,6 +369,12 @@ impl ControlLoop {
             cause: failed.why.clone(),
         });
         problems.set(Detector::Failing, failing);
+        let checks =
+            self.member.stops_clients().map(|failing| match failing.symptom.affects_logins() {
+                true => Problem::SessionsFail(failing.cause.clone()),
+                false => Problem::CommitsFail(failing.cause.clone()),
+            });
+        problems.set(Detector::Checks, checks);
         let alone = matches!(self.member.decision().reason, Reason::LeadsWithoutStandbys(_))
             .then_some(Problem::NoSynchronousStandby);
         let waits = self.member.waiting_commits().filter(|_| self.member.status().admits_clients);

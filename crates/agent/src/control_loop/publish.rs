@@ -8,12 +8,11 @@ use howdah_config::shown_change;
 use howdah_core::cluster::job::Job;
 use howdah_core::cluster::standby_cluster::Risk;
 use howdah_core::member::host::ServerStatus;
-use howdah_core::member::view::PgView;
 use howdah_core::status::{
-    ClusterView, CopyProgress, Detector, MemberFacts, MemberState, MemberStatus, PendingChange,
-    ProblemStore as _, ReplicationState, Reported, WalSender, cascade_problem,
+    ClusterView, CopyProgress, Detector, LocalEvidence, MemberFacts, MemberState, MemberStatus,
+    PendingChange, ProblemStore as _, ReplicationState, Reported, WalSender, cascade_problem,
 };
-use howdah_core::{ClusterState, Epoch, Position, WallTime, level};
+use howdah_core::{ClusterState, Position, WallTime, level};
 use howdah_node::{OwnLease, clock};
 use howdah_postgres::local::ServerDetails;
 use howdah_postgres::session::Replication;
@@ -57,7 +56,7 @@ impl ControlLoop {
             replication_state: seen.and_then(replication_state),
 
             replay_lag_ms: details.replay_lag_ms,
-            open_epoch: open_epoch(&local.pg).filter(|_| !member.is_suspended()),
+            open_epoch: member.open_epoch(),
             oldest_wal: postgres.data.oldest_wal(),
             // Rounded to seconds, so that the published status does not change all the time.
             waiting_commits: member
@@ -140,7 +139,12 @@ impl ControlLoop {
 
     /// Adds what follows from the status of all members, and records an outage that has just ended.
     fn add_observations(&mut self, status: &mut MemberStatus) {
-        let (node, evidence) = (&self.context.node, self.context.postgres.writes.write_evidence());
+        let node = &self.context.node;
+        let evidence = LocalEvidence {
+            failing_since: self.member.stops_clients().map(|failing| failing.since),
+            deadline: self.member.lease().deadline,
+            ..self.context.postgres.writes.write_evidence()
+        };
         let probes = &self.context.postgres.probes;
         let ended = node.with_view(|view| {
             status.receives = Some(view.received_members());
@@ -165,14 +169,6 @@ impl ControlLoop {
             Some(outage) if outage.to.leader == node.me => node.record(outage),
             _ => {}
         }
-    }
-}
-
-/// The epoch in which this server accepts writes.
-fn open_epoch(pg: &PgView) -> Option<Epoch> {
-    match pg {
-        PgView::Running(pg) if !pg.in_recovery && pg.admits_clients => pg.primary_epoch,
-        _ => None,
     }
 }
 

@@ -390,6 +390,10 @@ pub enum ReleaseReason {
     Fenced,
     Restore,
     UpgradeUndo,
+    /// PostgreSQL runs, but clients cannot write. Before this release, `in_vain` such failovers in a row had not helped.
+    CannotServe {
+        in_vain: u32,
+    },
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -403,6 +407,7 @@ levels!(enum ReleaseReason {
         Stopping, Fenced, Restore,
     ],
     V0_4_0: [UpgradeUndo],
+    V0_6_0: [CannotServe],
 });
 
 /// Why a switchover was cancelled.

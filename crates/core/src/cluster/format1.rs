@@ -333,6 +333,7 @@ fn release(reason: &ReleaseReason) -> Format1Text {
             "PostgreSQL crashed, and others have all that was acknowledged"
         }
         R::StandbysCannotConnect => "no standby can connect to its PostgreSQL",
+        R::CannotServe { .. } => "its clients could not write",
         R::WalLost => "its disk has lost WAL",
         R::UnusableData => "touches nothing: the data directory cannot be used",
         R::OtherSystem { found, expected } => {

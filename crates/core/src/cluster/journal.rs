@@ -167,6 +167,8 @@ pub enum OutageCause {
     /// A major upgrade of PostgreSQL, or an attempt that was cancelled.
     Upgrade,
     UpgradeUndo,
+    /// PostgreSQL was running, but new sessions or commits failed.
+    ChecksFailed,
 }
 
 levels!(enum OutageCause {
@@ -176,6 +178,7 @@ levels!(enum OutageCause {
         FailoverRequested, Restore,
     ],
     V0_4_0: [Suspended, Upgrade, UpgradeUndo],
+    V0_6_0: [ChecksFailed],
 });
 
 /// Why a primary that admits clients refuses their writes.

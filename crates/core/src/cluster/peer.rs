@@ -83,6 +83,15 @@ pub struct PeerFacts {
     /// With sites: see `LocalView::has_caught_up`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_caught_up: bool,
+    /// Its server runs, but its last check has failed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_serve: bool,
+    /// The leader cannot serve, and this standby has just passed the same check.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub would_serve: bool,
+    /// It has replayed its WAL, and has been trying in vain to stream from the leader of this epoch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cannot_connect: Option<Epoch>,
 }
 
 impl PeerView {

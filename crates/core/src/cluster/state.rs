@@ -170,6 +170,10 @@ pub struct ClusterState {
     pub fenced: BTreeSet<MemberName>,
     /// Oldest first.
     pub changes: VecDeque<Change>,
+    /// The last epoch that ended with [`ReleaseReason::CannotServe`](super::event::ReleaseReason::CannotServe), and the number
+    /// in that reason. Feature level 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub could_not_serve: Option<(Epoch, u32)>,
     #[serde(skip_serializing_if = "Requested::is_empty")]
     pub requested: Requested,
     pub tokens: BTreeMap<String, Token>,

@@ -84,6 +84,7 @@ impl Member {
             || local.guard_hangs
             || local.failed.as_ref().is_some_and(|it| matches!(it.job, Job::Start | Job::Promise))
             || local.pg == PgView::Hung
+            || self.refuses_sessions()
             || matches!(&local.pg, PgView::Running(pg) if pg.stalled);
         let has_valid_data = self.has_wal_of_cluster(local) && !self.has_diverged();
         let known = self.state.election.as_ref().map_or(self.state.epoch(), |open| open.epoch);

@@ -50,6 +50,8 @@ pub enum Event {
         keep_old: bool,
     },
     Probed(Probe),
+    /// See `Member::check_order`.
+    Checked(super::health::Check),
     /// The agent cannot open a session, but has found this in the server's data directory.
     SeenOnDisk {
         pid: i32,
@@ -146,7 +148,8 @@ pub enum ProbeResult {
     Answer(Box<ServerStatus>),
     /// The server is starting or stopping, or opens no session although the postmaster responds.
     Alive,
-    /// Like `Alive`, and a restart would not help: recovery makes progress, or a primary only refuses the agent's login.
+    /// Like `Alive`, and a restart would not help: recovery makes progress, or a primary only refuses the agent's login
+    /// or has no connection left.
     Working,
     NoResponse,
 }
@@ -176,6 +179,8 @@ pub struct ServerStatus {
     pub streaming: bool,
     /// `primary_conninfo` is set.
     pub has_upstream: bool,
+    /// A standby does not stream, and asks for no WAL either, because it is still replaying what it has.
+    pub is_busy_replaying: bool,
     /// The members that stream from this server, and what they have flushed.
     pub standbys: BTreeMap<Standby, Lsn>,
     /// What they have replayed; empty unless commits wait for the replay.

@@ -14,6 +14,7 @@ mod copies;
 pub mod decide;
 mod evidence;
 pub mod fetch;
+pub mod health;
 pub mod host;
 mod identity;
 mod inspection;
@@ -104,6 +105,9 @@ pub struct Member {
     support: SupportReport,
     /// When the last suspension of PostgreSQL ended.
     resumed: BootInstant,
+    /// The last step in which no check was ordered. A check that began earlier proves nothing.
+    unchecked_until: BootInstant,
+    heard: health::Heard,
     /// See `View::has_offered_terms`: the epoch and the number of renewals at the last offer.
     offered: Option<(Epoch, u64)>,
     postgres: Postgres,
@@ -139,6 +143,8 @@ impl Member {
             lease: Lease::new(adopted.incarnation, now),
             support: SupportReport::default(),
             resumed: BootInstant::default(),
+            unchecked_until: now,
+            heard: health::Heard::default(),
             offered: None,
             postgres: Postgres::new(adopted, now),
             tasks: BTreeMap::new(),
@@ -187,14 +193,20 @@ impl Member {
             self.postgres.forget_failure(Job::SwitchOver);
         }
         self.observe_rounds();
+        self.observe_checks_of_others();
         self.decision = decide(&self.view(&state));
         self.fetch.note_decision(&self.decision.reason, now);
-        if let Reason::GivesUpLease { epoch, reason } = &self.decision.reason {
-            self.postgres.gives_up = Some((*epoch, reason.clone()));
+        match &self.decision.reason {
+            Reason::GivesUpLease { epoch, reason } => {
+                self.postgres.gives_up = Some((*epoch, reason.clone()));
+            }
+            Reason::RestartsForSessions { in_vain } => self.postgres.restarted = Some(*in_vain),
+            _ => {}
         }
         for action in self.decision.actions.clone() {
             self.act(&state, &action);
         }
+        self.forget_outdated_checks();
         let cannot_use_data =
             matches!(self.decision.reason, Reason::UnusableData(_) | Reason::OtherSystem { .. });
         if cannot_use_data && self.postgres.pid().is_none() && self.postgres.inspect_again.is_none()
@@ -264,6 +276,7 @@ impl Member {
                     self.source.streamed(self.now);
                 }
             }
+            Event::Checked(check) => self.checked(check),
             Event::SeenOnDisk { pid, evidence } if self.postgres.pid() == Some(pid) => {
                 self.seen_on_disk(evidence);
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::checkpoints::Checkpoints;
 use super::copies::Copies;
+use super::health::Health;
 use super::host::{Adopted, ServerStatus, Upstream};
 use super::identity::Identity;
 use super::silence::Silence;
@@ -53,6 +54,7 @@ struct Server {
     has_silent_standby: bool,
     /// A query has held back the replay, and did not end when it was terminated.
     has_stuck_query: bool,
+    health: Health,
 }
 
 /// The state behind [`LocalView`], which describes the fields that both have.
@@ -77,6 +79,8 @@ pub(super) struct Postgres {
     /// The WAL before the fork point cannot be compared with the leader's, so a rewind is not safe.
     pub cannot_rewind: bool,
     pub gives_up: Option<(Epoch, ReleaseReason)>,
+    pub restarted: Option<u32>,
+    pub first_check_as_primary: Option<(Epoch, BootInstant)>,
     pub reinit: bool,
     pub restart: bool,
     primary_prepared: bool,
@@ -118,6 +122,8 @@ impl Postgres {
             copies: Copies::default(),
             cannot_rewind: false,
             gives_up: None,
+            restarted: None,
+            first_check_as_primary: None,
             reinit: false,
             restart: false,
             primary_prepared: false,
@@ -149,6 +155,23 @@ impl Postgres {
     /// Whether the server was started or promoted as the primary.
     pub fn may_write(&self) -> bool {
         self.server.primary_epoch.is_some()
+    }
+
+    pub fn primary_epoch(&self) -> Option<Epoch> {
+        self.server.primary_epoch
+    }
+
+    pub fn checks(&self) -> &Health {
+        &self.server.health
+    }
+
+    pub fn health(&mut self) -> &mut Health {
+        &mut self.server.health
+    }
+
+    /// Whether the postmaster has answered no new connection for `probe_timeout`.
+    pub fn hangs(&self, now: BootInstant, probe_timeout: Duration) -> bool {
+        self.server.unresponsive_since.is_some_and(|at| now.since(at) >= probe_timeout)
     }
 
     pub fn wal_found(&mut self, end: Lsn) {
@@ -393,6 +416,7 @@ impl Postgres {
             promise_proven: self.promise_proven,
             // `Member::local` sets these, because they depend on the replicated state.
             promoted_by_hand: None,
+            standby_fit_since: None,
             has_known_origin: false,
             upgrade: super::UpgradeWork::default(),
             fetch: super::fetch::FetchView::default(),
@@ -405,6 +429,10 @@ impl Postgres {
             failed: self.failed.clone(),
             upstream_failed: self.upstream_failed,
             gives_up: self.gives_up.clone(),
+            failing: self.server.health.failing.clone(),
+            checked_since: self.server.health.first_at,
+            primary_since: self.first_check_as_primary.map(|(_, at)| at),
+            restarted: self.restarted,
             useless_copies: self.copies.useless.clone(),
             leader_is_full: self.copies.leader_is_full,
             reinit: self.reinit,
@@ -422,7 +450,7 @@ impl Postgres {
         if server.pid.is_none() {
             return PgView::Stopped;
         }
-        if server.unresponsive_since.is_some_and(|at| now.since(at) >= probe_timeout) {
+        if self.hangs(now, probe_timeout) {
             return PgView::Hung;
         }
         let Some(status) = &server.status else { return PgView::Starting };

@@ -123,6 +123,10 @@ pub enum Reason {
     RestartsOnRequest,
     /// See `Replay::NeedsRestart`.
     RestartsWithHigherLimits,
+    /// PostgreSQL refuses all new sessions. This number of restarts in a row has not helped.
+    RestartsForSessions {
+        in_vain: u32,
+    },
     Fenced,
     /// A restore of the cluster has fenced all members.
     Restoring,

@@ -63,6 +63,7 @@ impl Member {
             source: self.source.clone(),
             fetch: self.fetch.clone(),
             has_caught_up: self.evidence.has_caught_up,
+            standby_fit_since: self.heard.standby_is_fit,
             ..view
         }
     }
@@ -102,6 +103,7 @@ impl Member {
         let (me, local) = (&self.config.me, self.local());
         let server = self.postgres.status();
         let running = matches!(local.pg, PgView::Running(_));
+        let serves = running && !self.refuses_sessions();
         // The other members would take a position in the WAL of another system for one in theirs.
         let is_foreign = self.data_of_other_system().is_some()
             || self.state.is_standby_cluster() && local.promoted_by_hand.is_some();
@@ -130,8 +132,8 @@ impl Member {
             },
             replayed: server.map(|server| server.replayed).filter(|lsn| lsn.0 > 0),
             data_id: local.data_id,
-            eligible: running && !stopping && self.state.restrictions(me).permit_leading(),
-            admits_clients: running && self.postgres.admits_clients() && !self.support.is_suspended,
+            eligible: serves && !stopping && self.state.restrictions(me).permit_leading(),
+            admits_clients: serves && self.postgres.admits_clients() && !self.support.is_suspended,
             checkpointed: local.checkpoints.has_first,
             stopping,
             oldest_wal: None,
@@ -157,6 +159,9 @@ impl Member {
                 gets_wal_of_source: self.gets_wal_of_source(),
                 has_caught_up: self.state.sites.is_some() && local.has_caught_up,
                 cannot_start: self.state.is_standby_cluster() && local.cannot_start(),
+                cannot_serve: local.failing.is_some(),
+                would_serve: self.would_serve(),
+                cannot_connect: self.cannot_connect(&local.pg, local.pg_since),
                 is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
             },
         }

@@ -126,6 +126,16 @@ pub struct LocalView {
     pub upstream_failed: Option<BootInstant>,
     /// The epoch of the last lease that this member gave up, and why.
     pub gives_up: Option<(Epoch, ReleaseReason)>,
+    /// Set while the checks of the server fail without an excuse.
+    pub failing: Option<super::health::Failing>,
+    /// Since when a standby has been reporting that it would serve in place of this leader.
+    pub standby_fit_since: Option<BootInstant>,
+    /// When the first check since the server's start or promotion began.
+    pub checked_since: Option<BootInstant>,
+    /// When the first check in this member's last epoch as the leader began.
+    pub primary_since: Option<BootInstant>,
+    /// Set once failed checks have caused a restart: how many such restarts in a row had not helped before the last one.
+    pub restarted: Option<u32>,
     /// When each copy of this epoch ended that has not led to streaming, although it put load on the leader.
     pub useless_copies: Vec<BootInstant>,
     /// The last attempt to compare or rewind the data got no connection to the leader, and no copy has begun since.

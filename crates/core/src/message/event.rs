@@ -297,6 +297,7 @@ impl Display for ReleaseReason {
             Self::StandbysCannotConnect => {
                 "the standbys are running and reachable, but none can connect to PostgreSQL"
             }
+            Self::CannotServe { .. } => "PostgreSQL was running, but clients could not write",
             Self::WalLost => "the member's disk has lost WAL",
             Self::UnusableData => "the member's data directory cannot be used",
             Self::OtherSystem { found, expected } => {

@@ -29,6 +29,9 @@ impl OutageCause {
             Self::ServerEnded => format!("PostgreSQL on {leader} ended unexpectedly"),
             Self::ServerStopped => format!("PostgreSQL on {leader} was stopped or restarted"),
             Self::ServerHung => format!("PostgreSQL on {leader} did not answer"),
+            Self::ChecksFailed => {
+                format!("PostgreSQL on {leader} was running, but clients could not write")
+            }
             Self::VolumeStalled => format!("a volume of {leader} did not complete writes"),
             Self::StandbysMissing(standbys) if standbys.is_empty() => {
                 "commits waited, because no synchronous standby was available".to_owned()

@@ -58,6 +58,7 @@ impl Display for Reason {
             | Self::LeavesPause
             | Self::RestartsOnRequest
             | Self::RestartsWithHigherLimits
+            | Self::RestartsForSessions { .. }
             | Self::Restoring
             | Self::AwaitsUpgrade
             | Self::CompletesUpgrade(_)
@@ -179,6 +180,9 @@ Reason::KillsStuckQuery => f.write_str("killing PostgreSQL: writes wait for its 
         }
         Reason::RestartsOnRequest => {
             f.write_str("restarting PostgreSQL, as requested by an operator")
+        }
+        Reason::RestartsForSessions { .. } => {
+            f.write_str("restarting PostgreSQL: it refuses all new sessions")
         }
         Reason::RestartsWithHigherLimits => f.write_str(
             "restarting PostgreSQL: the primary has raised max_connections or a similar limit",

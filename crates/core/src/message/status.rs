@@ -72,6 +72,7 @@ impl Display for NotWritable {
             Self::LeaderStalled(leader) => {
                 write!(f, "a volume of the leader {leader} does not complete writes")
             }
+            Self::ChecksFail(leader, problem) => write!(f, "on the leader {leader}, {}", problem.texts().0),
             Self::LeaderSuspended(leader) => {
                 write!(f, "PostgreSQL on {leader} is suspended, because too few members answer its beats")
             }

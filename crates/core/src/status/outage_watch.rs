@@ -11,6 +11,7 @@ use super::{ClusterView, MemberState, NotWritable, Reported};
 use crate::cluster::command::RecordOutage;
 use crate::cluster::journal::{OutageCause, Term};
 use crate::ids::{BootInstant, Epoch, WallTime, millis};
+use crate::level::V0_6_0;
 
 /// Commits can wait for a shorter time while one synchronous standby replaces another.
 const MIN_COMMIT_WAIT: Duration = Duration::from_millis(250);
@@ -33,6 +34,10 @@ pub struct LocalEvidence {
     pub wal_received: Option<BootInstant>,
     /// On a primary: since when its commits have been waiting, or it has been shutting down.
     pub stopped: Option<(BootInstant, OutageCause)>,
+    /// Since when its checks have been failing, once this is reported.
+    pub failing_since: Option<BootInstant>,
+    /// On the leader: the end of its lease.
+    pub deadline: Option<BootInstant>,
 }
 
 #[derive(Clone, Debug)]
@@ -172,7 +177,12 @@ fn writable(view: &ClusterView<'_>, local: &LocalEvidence) -> Option<Writable> {
     let record = view.state.held()?;
     let (status, age) = view.status_of(&record.holder)?;
     let has_stopped = match record.holder == *view.me {
-        true => local.stopped.is_some(),
+        // At the deadline, a suspension ends a moment before the agent learns that the guard has killed the server.
+        true => {
+            local.stopped.is_some()
+                || local.failing_since.is_some()
+                || local.deadline.is_some_and(|deadline| view.now >= deadline)
+        }
         false => status.outage.is_some(),
     };
     let works = !has_stopped && view.why_not_serving().is_none() && view.write_refusal().is_none();
@@ -232,6 +242,11 @@ fn own_beginning(view: &ClusterView<'_>, local: &LocalEvidence) -> (BootInstant,
             (MemberState::Hung, _) => (now - timings.probe_timeout, OutageCause::ServerHung),
             (MemberState::Stalled, _) => (now - timings.probe_timeout, OutageCause::VolumeStalled),
             (_, Some(why)) => (now, OutageCause::Refused(why)),
+            (_, None) if let Some(since) = local.failing_since => {
+                // Older members could not read the more precise cause.
+                let is_known = view.state.feature_level >= V0_6_0;
+                (since, if is_known { OutageCause::ChecksFailed } else { OutageCause::ServerHung })
+            }
             (_, None) if own.running => (now, OutageCause::ServerStopped),
             (_, None) => (now, OutageCause::ServerEnded),
         },

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{
-    BackupFacts, GroupNode, MemberState, MemberStatus, RaftStatus, ReceivedStatus, Reported,
-    StoreFacts, Voters,
+    BackupFacts, GroupNode, MemberState, MemberStatus, Problem, RaftStatus, ReceivedStatus,
+    Reported, StoreFacts, Voters,
 };
 use crate::cluster::ClusterState;
 use crate::cluster::backup::Archive;
@@ -35,6 +35,8 @@ pub enum NotWritable {
         reason: Reported<Reason>,
     },
     LeaderStalled(MemberName),
+    /// The leader's checks fail, as this problem describes.
+    ChecksFail(MemberName, Problem),
     LeaderSuspended(MemberName),
     CommitsWait {
         why: Reported<WaitingCommits>,
@@ -127,6 +129,9 @@ impl<'a> ClusterView<'a> {
             if let Some(why) = self.write_refusal() {
                 return Some(NotWritable::Refused { leader, why });
             }
+            if let Some(problem @ Problem::CommitsFail(_)) = self.failed_checks(&leader) {
+                return Some(NotWritable::ChecksFail(leader, problem.clone()));
+            }
             match &self.recent_status(&leader)?.outage.as_ref()?.cause {
                 OutageCause::StandbysSilent(standbys) => {
                     Some(NotWritable::StandbysSilent(standbys.clone()))
@@ -134,6 +139,12 @@ impl<'a> ClusterView<'a> {
                 _ => None,
             }
         })
+    }
+
+    fn failed_checks(&self, member: &MemberName) -> Option<&'a Problem> {
+        let mut problems = self.recent_status(member)?.problems.iter().filter_map(Reported::known);
+        problems
+            .find(|problem| matches!(problem, Problem::SessionsFail(_) | Problem::CommitsFail(_)))
     }
 
     pub(crate) fn write_refusal(&self) -> Option<WriteRefusal> {
@@ -145,9 +156,7 @@ impl<'a> ClusterView<'a> {
     pub(crate) fn has_bypassing_commits(&self) -> bool {
         let mut problems =
             self.last_status_of_leader().into_iter().flat_map(|status| &status.problems);
-        problems.any(|problem| {
-            matches!(problem.known(), Some(crate::status::Problem::SyncCommitBypassed { .. }))
-        })
+        problems.any(|problem| matches!(problem.known(), Some(Problem::SyncCommitBypassed { .. })))
     }
 
     /// Why no primary serves clients; `None` if one does. It may refuse their writes nevertheless, which must not keep
@@ -190,6 +199,9 @@ impl<'a> ClusterView<'a> {
         };
         if status.facts.is_suspended {
             return Some(NotWritable::LeaderSuspended(leader.clone()));
+        }
+        if let Some(problem @ Problem::SessionsFail(_)) = self.failed_checks(leader) {
+            return Some(NotWritable::ChecksFail(leader.clone(), problem.clone()));
         }
         if !(status.is_primary() && status.admits_clients) {
             let (leader, reason) = (leader.clone(), status.reason.clone());

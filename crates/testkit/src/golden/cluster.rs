@@ -5,6 +5,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use howdah_core::cluster::command::{Failover, RequestSwitchover, SetFence, SetPause};
+use howdah_core::member::health::Symptom;
 use howdah_core::member::view::Replay;
 use howdah_core::text::Diagnostic;
 use howdah_core::{Command, MemberName, Position, Tags, Timeline, WallTime};
@@ -136,6 +137,9 @@ fn on_member(
         "crash-agent" => Fault::AgentCrash,
         "crash-postgres" => Fault::PostgresCrash,
         "hang-postgres" => Fault::PostgresHang,
+        "refuse-sessions" => Fault::Gray(Symptom::NeedsRestart),
+        "hang-commits" => Fault::Gray(Symptom::NoCommits),
+        "catch-up" => Fault::CatchUp,
         "hang-guard" => Fault::GuardHang,
         "isolate" => Fault::Isolation,
         "block-port" => Fault::BlockedPort,

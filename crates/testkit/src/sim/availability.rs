@@ -29,6 +29,8 @@ pub enum Exception {
     /// The reachable members cannot know whether they have them.
     CommitsUnproven,
     StrictWithoutStandby,
+    /// The leader's clients cannot write, but no standby is fit to take over without it.
+    NoFitSuccessor,
     /// The members wait for one that may have been recovered without them (rules S12 and T5).
     MayBeRecovered,
     DamagedSurvivor,
@@ -77,6 +79,9 @@ impl Sim {
         if state.held().is_some_and(|record| record.paused && self.lasting.is_lost(&record.holder))
         {
             return Some(Exception::MaintenanceMode);
+        }
+        if state.held().is_some_and(|record| self.lacks_fit_successor(&record.holder)) {
+            return Some(Exception::NoFitSuccessor);
         }
         if let Some(record) = state.followable() {
             let mut others = self.reachable().filter(|name| **name != record.holder);

@@ -112,6 +112,7 @@ impl Sim {
         let connected: BTreeMap<_, Lsn> = self
             .machines
             .iter()
+            .filter(|(_, machine)| now >= machine.catches_up_until)
             .filter_map(|(other, machine)| {
                 let server = machine.server.as_ref().filter(|server| server.streaming)?;
                 let upstream =

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::cluster::command::{Failover, RequestSwitchover, SetFence, SetPause};
+use howdah_core::member::health::Symptom;
 use howdah_core::member::host::Event;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{BootInstant, Command, DataId, Incarnation, MemberName, WallTime};
@@ -23,6 +24,10 @@ pub enum Fault {
     AgentCrash,
     PostgresCrash,
     PostgresHang,
+    /// PostgreSQL answers the probes, but its clients cannot write until it ends.
+    Gray(Symptom),
+    /// A standby receives WAL, but is too far behind to confirm commits.
+    CatchUp,
     GuardHang,
     Isolation,
     /// The other members can connect to its agent, but not to its PostgreSQL.
@@ -68,6 +73,7 @@ impl Sim {
         self.disturb_stores();
         self.let_outsiders_act();
         self.begin_lasting_faults();
+        self.begin_gray_faults();
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {
                 0 | 1 => Fault::BlockedUdp,
@@ -142,6 +148,11 @@ impl Sim {
                 }
                 "PostgreSQL hangs"
             }
+            Fault::Gray(symptom) => {
+                let Some(server) = &mut machine.server else { return };
+                server.gray = Some(symptom);
+                return self.record(format!("{name}: its clients cannot write ({symptom:?})"));
+            }
             // A guard that hangs while its deadline is set cannot enforce the deadline.
             Fault::GuardHang if machine.guard.lease.armed().is_none() => {
                 machine.guard.hangs_until = until;
@@ -158,10 +169,6 @@ impl Sim {
             Fault::SlowCheckpoints => {
                 machine.checkpoints_until = until;
                 "its checkpoints are slow"
-            }
-            Fault::Lag => {
-                machine.lags_until = until;
-                "receives no WAL"
             }
             Fault::Suspension => {
                 machine.frozen_until = until;
@@ -355,7 +362,7 @@ impl Sim {
     }
 }
 
-/// Injects a fault that blocks connections, and describes it. Returns `None` for other faults.
+/// Injects a fault of the connections, and describes it. Returns `None` for other faults.
 fn cut_off(
     machine: &mut Machine,
     fault: Fault,
@@ -367,7 +374,14 @@ fn cut_off(
             machine.cut = (now, until);
             "isolated"
         }
-
+        Fault::Lag => {
+            machine.lags_until = until;
+            "receives no WAL"
+        }
+        Fault::CatchUp => {
+            machine.catches_up_until = until;
+            "is catching up"
+        }
         Fault::BlockedPort => {
             machine.port_blocked_until = until;
             "its PostgreSQL port is blocked"

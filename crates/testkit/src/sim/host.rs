@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_core::cluster::sync::{CommitQuorum, Standby};
+use howdah_core::member::health::{Check, CheckOrder, CheckResult, Excuse, Symptom};
 use howdah_core::member::host::{
     Adopted, AdoptedServer, Answer, DiskEvidence, Event, PeerReport, Probe, ProbeResult, Request,
     ServerStatus, TaskId, Upstream,
@@ -89,6 +90,8 @@ pub(super) struct Server {
     pub received_past_fork: bool,
     pub primary_epoch: Option<Epoch>,
     pub hung: bool,
+    /// It answers the probes, but its clients cannot write.
+    pub gray: Option<Symptom>,
     /// A promotion that takes effect later, although its request has failed.
     pub promotes_at: Option<(BootInstant, Timeline)>,
     /// The commit quorum that the postmaster has read.
@@ -115,6 +118,19 @@ pub(super) struct Report {
 impl Server {
     pub fn admits_clients(&self) -> bool {
         self.files.admits_clients
+    }
+
+    pub fn accepts_writes(&self) -> bool {
+        !self.in_recovery && self.admits_clients() && self.gray.is_none()
+    }
+
+    /// The result of a check whether clients can write.
+    fn check(&self, are_sessions_blocked: bool) -> CheckResult {
+        match self.gray.or(self.hung.then_some(Symptom::NoAnswer)) {
+            Some(symptom) => CheckResult::Failed(symptom, Diagnostic("simulated".into())),
+            None if are_sessions_blocked => CheckResult::Excused(Excuse::AgentAccess),
+            None => CheckResult::Passed,
+        }
     }
 
     /// Reads the configuration files. Since they were written, the server can have received more WAL from its old
@@ -243,6 +259,8 @@ pub(super) struct Machine {
     pub sessions_blocked_until: BootInstant,
     /// Its standby receives no WAL until this time, although it is connected.
     pub lags_until: BootInstant,
+    /// Its WAL sender is in the state `catchup`, so it confirms no commit.
+    pub catches_up_until: BootInstant,
     /// All its processes are suspended until this time.
     pub frozen_until: BootInstant,
     /// The identity file cannot be written until this time.
@@ -433,6 +451,7 @@ impl Machine {
             has_remote_apply: false,
             replayed_by: BTreeMap::new(),
             stalled: server.stalled,
+            is_busy_replaying: false,
             lacks_tablespace: false,
             has_unloaded_slot: server.has_unloaded_slot,
             lacks_slot: server.has_unloaded_slot,
@@ -469,6 +488,10 @@ impl Machine {
         };
         let probe = Probe { pid: server.pid, started_at: now, result };
         agent.inbox.push((now, Event::Probed(probe)));
+        if let Some(CheckOrder { pid, .. }) = agent.member.check_order() {
+            let result = server.check(now < self.sessions_blocked_until);
+            agent.inbox.push((now, Event::Checked(Check { pid, started_at: now, result })));
+        }
     }
 
     /// Ends a report that is complete. Updates `earlier`, and `steady_since`: the time since which the agent has been able to record the end of the WAL

@@ -19,6 +19,7 @@ pub mod explore;
 pub(crate) mod faults;
 mod fetch;
 mod forecast;
+mod gray;
 mod group;
 mod host;
 pub mod interruptions;
@@ -138,6 +139,7 @@ pub struct Sim {
     interruptions: interruptions::Interruptions,
     evidence: evidence::Evidence,
     lasting: lasting::Lasting,
+    has_gray_faults: bool,
     donors: fetch::Donors,
     outsiders: outsiders::Outsiders,
     /// `None` unless the membership changes. All machines vote then.
@@ -196,6 +198,7 @@ impl Sim {
             interruptions: interruptions::Interruptions::default(),
             evidence: evidence::Evidence::default(),
             lasting: lasting::Lasting::default(),
+            has_gray_faults: false,
             donors: fetch::Donors::default(),
             outsiders: outsiders::Outsiders::for_seed(seed),
             group: None,
@@ -237,10 +240,11 @@ impl Sim {
         self.complete_rollout();
         self.faults_active = false;
         self.await_writes()?;
-        if self.report.exception.is_none() && self.lose_leader() {
+        if self.report.exception.is_none() && (self.disturb_last_leader() || self.lose_leader()) {
             self.await_writes()?;
         }
         self.repair();
+        self.end_gray_faults();
         self.await_health(faults.1)
     }
 
@@ -405,6 +409,7 @@ impl Sim {
                 }
             }
             self.check_maintenance_mode(name, &decision);
+            self.check_resignation(name, &decision);
             if self.chance.is_script() {
                 self.script.observe(&decision);
             }
@@ -441,7 +446,7 @@ impl Sim {
         };
         for machine in self.machines.values_mut().filter(|machine| !machine.is_halted(now)) {
             let server = machine.server.as_mut();
-            if let Some(server) = server.filter(|one| !one.in_recovery && one.admits_clients()) {
+            if let Some(server) = server.filter(|one| one.accepts_writes()) {
                 machine.disk.wal.end.lsn.0 += more;
                 server.waiting.push(machine.disk.wal.end.lsn);
             }

@@ -139,6 +139,9 @@ impl Apply for Release {
             record.wal_lsn = record.wal_lsn.max(lsn);
         }
         state.switchover = None;
+        if let ReleaseReason::CannotServe { in_vain } = reason {
+            state.could_not_serve = Some((epoch, in_vain));
+        }
         entry.record(state, at, &holder, EventDetail::LeaseReleased { reason });
         Ok(())
     }

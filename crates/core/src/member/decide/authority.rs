@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{holder, maintenance, support};
+use super::{health, maintenance, support};
 use crate::cluster::command::{Command, Reclaim, Release};
 use crate::cluster::event::ReleaseReason;
 use crate::cluster::{LeaderRecord, LeaseState};
@@ -36,12 +36,7 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     if record.renewals == 0 && (!promised(view) || view.local.guard_hangs) {
         return never;
     }
-    // A server whose volume hangs can be neither used nor stopped, so its lease is left to expire. The same happens if the
-    // log is on this volume, because a renewal must be written to it.
-    if matches!(&view.local.pg, PgView::Running(pg) if pg.stalled)
-        && !record.paused
-        && holder::may_be_replaced(view, record)
-    {
+    if health::stops_renewing(view, record) {
         return never;
     }
     // A crash of PostgreSQL does not stop the renewals: the module `holder` decides whether to release the lease.
@@ -100,19 +95,23 @@ pub(super) fn promised(view: &View<'_>) -> bool {
     view.local.promise >= epoch && !receives
 }
 
-/// Kills PostgreSQL if it accepts writes without the lease or does not respond, even while a job is running.
-pub(super) fn kill_if_unsafe(view: &View<'_>) -> Option<Decision> {
+/// Kills PostgreSQL if it accepts writes without the lease, even while a job is running. The guard does so at the deadline;
+/// this is a second safeguard.
+pub(super) fn kill_without_lease(view: &View<'_>) -> Option<Decision> {
     let own = view.own_lease().map(|record| record.epoch);
-    // The guard kills PostgreSQL at the deadline. This check is a second safeguard.
     let has_lease = own.is_some() && !expired(view);
+    let is_unsafe = match &view.local.pg {
+        PgView::Running(pg) => !pg.in_recovery && (!has_lease || pg.primary_epoch != own),
+        PgView::Starting => view.local.may_write && expired(view),
+        PgView::Hung | PgView::Stopped => false,
+    };
+    is_unsafe.then(|| Decision::act(Action::Kill, Reason::KillsWithoutLease))
+}
+
+/// Kills PostgreSQL if it does not respond, even while a job is running.
+pub(super) fn kill_if_unresponsive(view: &View<'_>) -> Option<Decision> {
     let leaves_alone = in_maintenance_mode(view) && view.agent.stopping == Stopping::No;
     match &view.local.pg {
-        PgView::Running(pg) if !pg.in_recovery && (!has_lease || pg.primary_epoch != own) => {
-            Some(Decision::act(Action::Kill, Reason::KillsWithoutLease))
-        }
-        PgView::Starting if view.local.may_write && expired(view) => {
-            Some(Decision::act(Action::Kill, Reason::KillsWithoutLease))
-        }
         PgView::Starting if super::maintenance::restarts_without_status(view) => {
             Some(Decision::act(Action::StopToRestart, Reason::RestartsOnRequest))
         }
@@ -127,7 +126,7 @@ pub(super) fn kill_if_unsafe(view: &View<'_>) -> Option<Decision> {
         PgView::Starting if view.local.job.is_none() && view.agent.stopping == Stopping::No => {
             // The role of this server is not known yet: it has just started, or an earlier agent started it. Wait as
             // long as a start may take.
-            let limit = view.state.settings.start_limit(own.is_some());
+            let limit = view.state.settings.start_limit(view.own_lease().is_some());
             let end = view.local.pg_since + limit;
             Some(if view.now >= end {
                 Decision::act(Action::Kill, Reason::KillsUnresponsive)
@@ -145,7 +144,7 @@ fn in_maintenance_mode(view: &View<'_>) -> bool {
 }
 
 /// The lease belongs to an earlier incarnation of this member's guard, which has ended together with its
-/// PostgreSQL. If a server is running now, it is in recovery, because `kill_if_unsafe` kills any other.
+/// PostgreSQL. If a server is running now, it is in recovery, because `kill_without_lease` kills any other.
 ///
 /// A new node, or a member without data, may be a replacement for a machine that is only cut off. Its guard then proves
 /// nothing about the PostgreSQL on that machine, so the lease is not released.

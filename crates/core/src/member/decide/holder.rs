@@ -303,7 +303,7 @@ pub(super) fn may_fail_over_at_once(view: &View<'_>) -> bool {
         && sync::has_election_quorum_without_me(view, ready)
 }
 
-fn can_replace(view: &View<'_>, member: &MemberName, written: Option<Lsn>) -> bool {
+pub(super) fn can_replace(view: &View<'_>, member: &MemberName, written: Option<Lsn>) -> bool {
     let evidence = Evidence::Replacement { status: view.recent_peer(member), written };
     why_ineligible(view.state, member, &evidence).is_none()
 }

@@ -13,6 +13,7 @@ mod cut_off;
 mod election;
 mod fetch;
 mod follower;
+mod health;
 mod holder;
 mod interrupt;
 mod maintenance;
@@ -71,9 +72,12 @@ pub fn decide(view: &View<'_>) -> Decision {
 }
 
 fn decide_without_renewal(view: &View<'_>) -> Decision {
-    if let Some(decision) =
-        authority::kill_if_unsafe(view).or_else(|| replay::kill_for_stuck_query(view))
-    {
+    // A kill of a server that hangs may never end, so the leader must be able to give up its lease meanwhile.
+    let urgent = authority::kill_without_lease(view)
+        .or_else(|| health::decide(view))
+        .or_else(|| authority::kill_if_unresponsive(view))
+        .or_else(|| replay::kill_for_stuck_query(view));
+    if let Some(decision) = urgent {
         return decision;
     }
     if let Some(job) = view.local.job {

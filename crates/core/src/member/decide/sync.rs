@@ -16,6 +16,7 @@ use crate::cluster::sync::{
 };
 use crate::cluster::{LeaderRecord, SyncRecord, SyncState, Tags};
 use crate::ids::{BootInstant, DataId, Lsn, MemberName, WallTime};
+use crate::level::V0_6_0;
 use crate::member::action::{Action, Decision};
 use crate::member::cascade::WalSource;
 use crate::member::reason::Reason;
@@ -242,20 +243,23 @@ fn pass_barrier(
 /// No standby can be synchronous. Replication becomes asynchronous, unless `synchronous_mode_strict` forbids it.
 /// If no standby is connected, it does so after a moment, in which one may connect.
 ///
-/// If standbys are ready but cannot connect, for example because of a firewall, the lease is released. This requires
+/// If standbys are ready but cannot connect, for example because of a firewall, the lease is released (rule W4). This requires
 /// that the barrier was passed in this epoch, so leadership does not move on and on if no member can be reached.
 fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     let strict = view.state.settings.synchronous_mode_strict;
     let since = pg.sync.alone_since.map_or(view.now, |since| since.max(view.local.pg_since));
-    if pg.standbys.is_empty() && !pg.sync.has_silent_standby && holder::may_fail_over_at_once(view)
-    {
+    // In strict mode, commits would wait for ever for a WAL sender that hangs.
+    let may_be_at_fault = pg.standbys.is_empty() && (strict || !pg.sync.has_silent_standby);
+    if may_be_at_fault && holder::may_fail_over_at_once(view) {
         let delay = view.state.settings.failover_delay.duration();
         let end = since + view.timings.standbys_cannot_connect.max(delay);
-        if view.now >= end {
+        if view.now < end {
+            let reason = if strict { Reason::BlocksWrites } else { Reason::AwaitsStandbys };
+            return Decision::wait(reason).until(end);
+        }
+        if has_election_quorum_without_me(view, |name| cannot_connect(view, record, name)) {
             return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);
         }
-        let reason = if strict { Reason::BlocksWrites } else { Reason::AwaitsStandbys };
-        return Decision::wait(reason).until(end);
     }
     if strict
         && view.state.moves_to_other_site()
@@ -280,6 +284,15 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
         return Decision::wait(Reason::AwaitsStandbys).until(end);
     }
     switch_to_asynchronous(view, record, AsyncReason::NoStandbyConnected)
+}
+
+/// Whether this standby reports that it tries in vain to stream. One that catches up, or hangs, does not.
+fn cannot_connect(view: &View<'_>, record: &LeaderRecord, name: &MemberName) -> bool {
+    let Some(peer) = view.recent_peer(name) else { return false };
+    if view.state.members.get(name).is_some_and(|member| member.feature_level < V0_6_0) {
+        return peer.streaming_epoch != record.epoch;
+    }
+    peer.facts.cannot_connect == Some(record.epoch) || !safety_rules().resigns_on_evidence
 }
 
 fn switch_to_asynchronous(view: &View<'_>, record: &LeaderRecord, why: AsyncReason) -> Decision {

@@ -476,6 +476,17 @@ problems! {
             "in a session that still works, look in pg_locks and pg_prepared_xacts for a lock on a catalog (pg_authid, \
              pg_class, pg_database), and end its transaction; if there is none, check the disk"
         }
+        /// The member gets no new clients. A leader [hands over](protocol.md#when-clients-cannot-write) if a standby is fit.
+        SessionsFail = "sessions_fail", ErrorOnLeader, Problem::SessionsFail(cause) => {
+            "PostgreSQL is running, but opens no new session ({cause})",
+            "check PostgreSQL's log, its volumes and the limits of its service; if the problem remains after their \
+             repair, restart PostgreSQL with `howdah restart`"
+        }
+        /// The leader [hands over](protocol.md#when-clients-cannot-write) if a standby is fit.
+        CommitsFail = "commits_fail", ErrorOnLeader, Problem::CommitsFail(cause) => {
+            "PostgreSQL is running, but cannot complete commits ({cause})",
+            "check its volumes, including that of its log, and look for processes of PostgreSQL that are stopped or hang"
+        }
         /// The agent [uses the replication role](postgresql.md#howdahs-sessions) instead.
         SuperuserLoginFails = "superuser_login_fails", ErrorOnLeader, Problem::SuperuserLoginFails(cause) => {
             "howdah cannot log in as the superuser, so it cannot set passwords ({cause})",

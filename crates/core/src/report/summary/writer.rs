@@ -4,7 +4,7 @@ mod takeover;
 
 use std::time::Duration;
 
-use crate::cluster::journal::Severity;
+use crate::cluster::journal::{Severity, WriteRefusal};
 use crate::cluster::{Bootstrap, Event, EventDetail, Operation, Rejection};
 use crate::ids::{MemberName, WallTime};
 use crate::member::reason::Reason;
@@ -367,7 +367,10 @@ impl Writer<'_> {
     fn not_writable(&self, why: &NotWritable) -> Parts {
         let delay = self.view.state.settings.failover_delay.duration();
         let (outlook, command) = match why {
-            NotWritable::Refused { .. } => (NO_FAILOVER.to_owned(), "howdah doctor"),
+            NotWritable::Refused {
+                why: WriteRefusal::Wraparound | WriteRefusal::ReadOnlyDefault,
+                ..
+            } => (NO_FAILOVER.to_owned(), "howdah doctor"),
             NotWritable::LeaderSuspended(_) => (
                 "It continues when they answer, unless they have elected another leader."
                     .to_owned(),
@@ -375,6 +378,9 @@ impl Writer<'_> {
             ),
             _ if self.report.paused => {
                 ("Maintenance mode prevents a failover.".to_owned(), "howdah resume")
+            }
+            NotWritable::Refused { .. } | NotWritable::ChecksFail(..) => {
+                ("If this lasts, a standby takes over, provided that it works and has enough of the WAL.".to_owned(), "howdah doctor")
             }
             NotWritable::LeaderUnreachable(_) | NotWritable::NoLeader { .. }
                 if !delay.is_zero() =>

@@ -47,6 +47,9 @@ pub enum Problem {
         after_ms: u64,
     },
     LoginFails(Diagnostic),
+    /// The checks of the server fail without an excuse: its logins, or else its commits.
+    SessionsFail(Diagnostic),
+    CommitsFail(Diagnostic),
     /// The path of the socket through which the agent logs in.
     SocketMissing(String),
     SuperuserLoginFails(Diagnostic),
@@ -453,6 +456,10 @@ pub enum Detector {
     CommandRefused,
     Connections,
     SessionsBlocked,
+    /// Whether sessions open, and commits complete.
+    Checks,
+    /// Whether clients wait for a lock that the agent's login does not need.
+    LoginsWait,
     UnguardedServer,
     /// The user's own `archive_command`.
     Archive,

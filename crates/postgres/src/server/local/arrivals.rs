@@ -43,7 +43,7 @@ mod tests {
     use nix::sys::signal::{Signal, kill, killpg};
     use nix::unistd::Pid;
 
-    use super::super::activity::state;
+    use super::super::process::state;
     use super::*;
 
     /// Stands in for a postmaster. It waits in `select`, and runs each line that it gets.

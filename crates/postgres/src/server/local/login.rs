@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use howdah_core::Problem;
 use howdah_core::text::Diagnostic;
+use howdah_core::{BootInstant, Problem};
+use howdah_guard::clock::boot_now;
 use tokio::sync::Notify;
 
 use super::{Context, lock};
@@ -38,6 +39,8 @@ pub struct Sessions {
     check_session: Mutex<Option<Session>>,
     /// See [`Self::make_way`].
     left_first_database: Notify,
+    /// When the last login began, and whether it succeeded.
+    last_login: Mutex<Option<(BootInstant, bool)>>,
 }
 
 impl Sessions {
@@ -50,6 +53,7 @@ impl Sessions {
             kept_session,
             check_session,
             left_first_database: Notify::new(),
+            last_login: Mutex::default(),
         }
     }
 
@@ -78,12 +82,25 @@ impl Sessions {
     pub async fn session(&self, limit: Duration) -> Result<Session, SessionError> {
         // A login waits for a statement that has locked its database. That statement may in turn wait for another session
         // of the caller, so the login begins again in the second database.
-        loop {
+        let began = boot_now();
+        let result = loop {
             tokio::select! {
                 () = self.left_first_database.notified() => {}
-                result = self.log_in(limit) => return result,
+                result = self.log_in(limit) => break result,
             }
-        }
+        };
+        *lock(&self.last_login) = Some((began, result.is_ok()));
+        result
+    }
+
+    /// When the last login of any task began, and whether it succeeded.
+    pub(super) fn last_login(&self) -> Option<(BootInstant, bool)> {
+        *lock(&self.last_login)
+    }
+
+    /// The session of the probes, if it is open.
+    pub(super) fn lent_session(&self) -> Option<Session> {
+        lock(&self.kept_session).clone().filter(|session| !session.is_closed())
     }
 
     async fn log_in(&self, limit: Duration) -> Result<Session, SessionError> {

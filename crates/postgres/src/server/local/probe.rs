@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::standby_cluster::SourceHost;
 use howdah_core::cluster::sync::Standby;
+use howdah_core::member::health::CheckOrder;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::member::view::Replay;
 use howdah_core::status::WalClock;
@@ -18,7 +19,7 @@ use tokio::sync::Notify;
 use super::write_evidence::confirmed;
 use super::{
     Configuration, Context, DataDirectory, Diagnosis, Server, ServerDetails, Sessions, Slots,
-    Writes, lock,
+    Writes, excuses, lock,
 };
 use crate::conf::settings::{parse_application_name, parse_sync_names};
 use crate::conf::{limits, sockets};
@@ -37,7 +38,10 @@ pub(super) enum NoStatus {
     LoginRefused(String),
     /// The server is ready, but the agent's socket was deleted. Only a restart helps.
     SocketMissing,
-    /// See `ProbeResult::Alive`.
+    NoConnectionLeft,
+    /// The server is starting or stopping.
+    NotReady,
+    /// It opens no session for another reason, although the postmaster responds.
     Alive,
     NoResponse,
 }
@@ -68,12 +72,19 @@ pub(super) struct State {
     pub probe_often: AtomicBool,
     /// Wakes `watch_disk` after a failed probe.
     pub read_disk_now: Notify,
+    /// The server that `watch_clients` checks.
+    pub check_order: Mutex<Option<CheckOrder>>,
 }
 
 impl Probes {
     /// The end of the WAL that the last primary had flushed. Only the first call after a probe returns it.
     pub(super) fn take_flushed(&self) -> Option<Lsn> {
         lock(&self.state.details).flushed.take()
+    }
+
+    /// The same, for any number of calls.
+    pub(super) fn flushed(&self) -> Option<Lsn> {
+        lock(&self.state.details).flushed
     }
 
     /// Opens a session, probes the server, and returns the session that works. The `kept` one is preferred, because its
@@ -106,7 +117,7 @@ impl Probes {
             SessionError::TooManyClients(why) => {
                 let problem = Problem::NoConnectionLeft(Diagnostic(why));
                 self.context.problems.set(Detector::Connections, Some(problem));
-                NoStatus::Alive
+                NoStatus::NoConnectionLeft
             }
             // A lock on a catalog or a hanging disk can prevent new sessions. If the postmaster
             // still forks processes, it does not hang, and a restart would only make things worse.
@@ -116,10 +127,13 @@ impl Probes {
             }
             SessionError::TimedOut(_) => NoStatus::NoResponse,
             error if error.depends_on_account() && !opened => {
-                let problem = Problem::LoginFails(Diagnostic(error.to_string()));
-                self.context.problems.set(Detector::SessionsBlocked, Some(problem));
+                // Other errors affect all clients, and `watch_clients` reports them.
+                let problem = excuses::concerns_account(&error)
+                    .then(|| Problem::LoginFails(Diagnostic(error.to_string())));
+                self.context.problems.set(Detector::SessionsBlocked, problem);
                 NoStatus::LoginRefused(error.to_string())
             }
+            SessionError::StartingUp(_) => NoStatus::NotReady,
             error if error.proves_server_alive() => NoStatus::Alive,
             // The server does not listen yet, or no longer, or has ended the session. The guard
             // reports its exit.
@@ -132,12 +146,12 @@ impl Probes {
     }
 
     /// Finds out whether the agent's socket is the reason for a failed connection.
-    fn check_socket(&self) -> NoStatus {
+    pub(super) fn check_socket(&self) -> NoStatus {
         let config = &self.context.config;
         sockets::admit_owner(&config.socket_dir, config.port);
         let socket = sockets::file(&config.socket_dir, config.port);
         if !sockets::was_deleted(&socket, &config.data_dir) {
-            return NoStatus::Alive;
+            return NoStatus::NotReady;
         }
         let problem = Problem::SocketMissing(socket.display().to_string());
         self.context.problems.set(Detector::SessionsBlocked, Some(problem));
@@ -171,6 +185,9 @@ impl Probes {
         let mut seen = self.status_from(&probe);
         if is_blocked {
             seen.replay = Replay::Blocked;
+        }
+        if seen.in_recovery && seen.has_upstream && !seen.streaming {
+            seen.is_busy_replaying = session.is_busy_replaying(&probe).await?;
         }
         self.correct_timeline(&probe, &mut seen).await;
         self.writes.note_writes(session, &probe, &seen).await;
@@ -326,6 +343,7 @@ impl Probes {
             replayed: probe.replay_lsn.or(probe.insert_lsn.map(end_of_record)).unwrap_or_default(),
             streaming: streams,
             has_upstream: !probe.upstream.is_empty(),
+            is_busy_replaying: false,
             standbys: streaming(probe, |sender| sender.flush),
             commit_quorum: parse_sync_names(&probe.synchronous_standby_names),
         }

@@ -296,7 +296,9 @@ async fn ident_errors(
             [_] | [_, _] => "missing entry at end of line".to_owned(),
             [_, name, ..] if name.starts_with('/') => {
                 match session.query("SELECT '' ~ substr($1, 2)", &[&name]).await {
-                    Err(SessionError::Statement { code, message }) if code == "2201B" => message,
+                    Err(SessionError::Statement { code, message, .. }) if code == "2201B" => {
+                        message
+                    }
                     other => other.map(|_| String::new())?,
                 }
             }

@@ -19,9 +19,9 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use tokio::time::Instant;
 
-use super::activity::is_overloaded;
 use super::arrivals::Arrivals;
 use super::probe::NoStatus;
+use super::process::is_only_slow;
 use super::{Activity, Probes, Work};
 use crate::server::session::{DATABASES, Session, SessionError};
 
@@ -33,7 +33,7 @@ const WAITING_PAUSE: Duration = Duration::from_millis(100);
 /// Each further failed probe extends the pause by `SHORT_PAUSE`, up to this many times, because
 /// PostgreSQL logs failed connections.
 const MAX_PAUSE_FACTOR: u32 = 16;
-const LOGIN_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const LOGIN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The session that is kept open for probes.
 struct KeptSession {
@@ -63,7 +63,8 @@ impl Probes {
     /// long while the results do not change.
     pub async fn watch(self: Arc<Self>, report: impl Fn(Event)) {
         let (mut last, mut kept, mut failures) = (None, None, 0);
-        let (mut activity, mut running) = (Activity::of(Work::Recovery), None);
+        let (mut recovery, mut replay) = (Activity::of(Work::Recovery), Activity::of(Work::Replay));
+        let mut running = None;
         loop {
             let (every, limit) =
                 (self.context.timings().probe_every, self.context.timings().probe_timeout);
@@ -77,7 +78,7 @@ impl Probes {
                 let result =
                     match self.probe_with_kept_session(postmaster.pid, &mut kept, limit).await {
                         Ok(seen) => ProbeResult::Answer(Box::new(seen)),
-                        Err(NoStatus::NoResponse) if is_overloaded(postmaster.pid, limit).await => {
+                        Err(NoStatus::NoResponse) if is_only_slow(postmaster.pid, limit).await => {
                             // The processes that it starts may all hang, for example because they cannot write to the log.
                             if failures > 0 {
                                 self.report_blocked_sessions(limit);
@@ -86,17 +87,20 @@ impl Probes {
                         }
                         Err(NoStatus::NoResponse) => ProbeResult::NoResponse,
                         // Its clients can work, and a restart would only stop them.
-                        Err(NoStatus::LoginRefused(_)) if postmaster.authority.is_some() => {
+                        Err(NoStatus::LoginRefused(_) | NoStatus::NoConnectionLeft)
+                            if postmaster.authority.is_some() =>
+                        {
                             ProbeResult::Working
                         }
                         // No replay brings the socket back, so replay must not postpone a restart.
                         Err(NoStatus::SocketMissing) => ProbeResult::Alive,
-                        Err(_)
-                            if failures == MAX_PAUSE_FACTOR
-                                && activity.observe(&self.server).await =>
-                        {
+                        Err(_) if failures < MAX_PAUSE_FACTOR => ProbeResult::Alive,
+                        Err(NoStatus::NotReady) if recovery.observe(&self.server).await => {
                             ProbeResult::Working
                         }
+                        Err(NoStatus::NotReady) => ProbeResult::Alive,
+                        // Replay can release a lock or repair a role, but a restartpoint brings no session.
+                        Err(_) if replay.observe(&self.server).await => ProbeResult::Working,
                         Err(_) => ProbeResult::Alive,
                     };
                 let probe_often = self.state.probe_often.load(Ordering::Relaxed);
@@ -172,10 +176,8 @@ impl Probes {
         let (mut session, mut result) =
             self.open_and_probe(limit, old.as_ref().map(|old| &old.session)).await;
         // The status must remain current while PostgreSQL accepts no new session.
-        if let (
-            Err(NoStatus::Alive | NoStatus::LoginRefused(_) | NoStatus::SocketMissing),
-            Some(old),
-        ) = (&result, old)
+        if let (Err(why), Some(old)) = (&result, old)
+            && !matches!(why, NoStatus::NoResponse)
             && let Ok(seen) = self.read_status(&old.session).await
         {
             if let Err(why) = self.sessions.keep_way_in(&old.session).await {

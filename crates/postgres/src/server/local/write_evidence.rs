@@ -140,6 +140,7 @@ impl Writes {
         LocalEvidence {
             wal_received: evidence.wal_received,
             stopped: evidence.waiting.clone().filter(is_stop).or(shutdown),
+            ..LocalEvidence::default()
         }
     }
 }

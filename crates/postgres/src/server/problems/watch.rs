@@ -164,7 +164,9 @@ pub(super) fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {
 /// does not stop it.
 async fn has_unguarded_server(postgres: &LocalPostgres) -> bool {
     // A method that creates the data can run its own server. The guard is asked last, because it may just have started one.
-    matches!(postgres.server.server_runs().await, Ok(true))
+    // After a kill, a process that waits for a disk can outlive its postmaster.
+    !postgres.probes.has_server_to_check()
+        && matches!(postgres.server.server_runs().await, Ok(true))
         && !matches!(Marker::Restoring.is_set(&postgres.data_dir()), Ok(true))
         && matches!(postgres.server.find_postmaster().await, Ok(None))
 }

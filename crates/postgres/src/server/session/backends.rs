@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use howdah_core::status::ClientSession;
 use howdah_core::text::plain;
 
-use super::{Session, SessionError, TextRow};
+use super::{Probe, Session, SessionError, TextRow};
+use crate::server::local::polls;
 
 /// The row begins with the process, the user, the database and the application.
 pub(crate) fn client_session(row: &TextRow) -> Result<ClientSession, SessionError> {
@@ -20,15 +21,17 @@ pub(crate) fn client_session(row: &TextRow) -> Result<ClientSession, SessionErro
 }
 
 /// `pg_blocking_pids` does not know the startup process. For other conflicts than locks, PostgreSQL does not show which
-/// session is in the way, so the oldest snapshot or transaction comes first.
-const REPLAY_BLOCKERS: &str = "SELECT a.pid, a.usename, a.datname, a.application_name, s.wait_event_type = 'Lock'
+/// session is in the way, so the oldest snapshot or transaction comes first. After `max_standby_streaming_delay`, and in a
+/// conflict with `DROP DATABASE`, the startup process shows no wait event at all.
+const REPLAY_BLOCKERS: &str = "SELECT a.pid, a.usename, a.datname, a.application_name, s.wait_event_type = 'Lock',
+  CASE WHEN s.wait_event IS NULL THEN s.pid END
 FROM pg_stat_activity s JOIN pg_stat_activity a ON a.backend_type = 'client backend' AND a.pid <> pg_backend_pid()
 WHERE s.backend_type = 'startup' AND CASE WHEN s.wait_event_type = 'Lock'
   THEN a.pid IN (SELECT held.pid FROM pg_locks wanted JOIN pg_locks held USING (database, relation)
                  WHERE wanted.pid = s.pid AND NOT wanted.granted AND held.granted)
-  ELSE s.wait_event IN ('RecoveryConflictSnapshot', 'RecoveryConflictTablespace', 'BufferPin', 'BufferCleanup')
+  ELSE coalesce(s.wait_event IN ('RecoveryConflictSnapshot', 'RecoveryConflictTablespace', 'BufferPin', 'BufferCleanup'), true)
        AND (a.xact_start IS NOT NULL OR a.backend_xmin IS NOT NULL) END
-ORDER BY CASE WHEN s.wait_event = 'RecoveryConflictSnapshot' THEN age(a.backend_xmin) END DESC NULLS LAST, a.xact_start";
+ORDER BY CASE WHEN coalesce(s.wait_event = 'RecoveryConflictSnapshot', true) THEN age(a.backend_xmin) END DESC NULLS LAST, a.xact_start";
 
 /// A commit that waits for a standby is left out, because its termination would make it visible.
 const LONG_QUERIES: &str = "SELECT pid, usename, datname, application_name FROM pg_stat_activity
@@ -49,9 +52,27 @@ impl Session {
         row.map(|row| Ok(row.text(0, "a wait event")?.to_owned())).transpose()
     }
 
-    /// The sessions for which the replay of a standby is waiting.
+    /// Whether the startup process has WAL left to replay. A single record can take minutes, as when `DROP DATABASE` waits
+    /// for the checkpointer. The positions alone do not show this, because the received WAL can end inside a record.
+    pub async fn is_busy_replaying(&self, probe: &Probe) -> Result<bool, SessionError> {
+        const WAITS_FOR_WAL: [&str; 3] =
+            ["RecoveryWalStream", "RecoveryRetrieveRetryInterval", "RestoreCommand"];
+        if probe.receive_lsn.is_some() && probe.receive_lsn <= probe.replay_lsn {
+            return Ok(false);
+        }
+        Ok(!self.startup_wait().await?.is_some_and(|event| WAITS_FOR_WAL.contains(&event.as_str())))
+    }
+
+    /// The sessions for which the replay of the local standby is waiting.
     pub async fn replay_blockers(&self) -> Result<Vec<ClientSession>, SessionError> {
         let mut rows = self.rows(&self.repeated(&[REPLAY_BLOCKERS]).await?).await?.concat();
+        // Without a wait event, the startup process either works, or signals a session and sleeps, again and again.
+        if let Some(row) = rows.first()
+            && let Some(startup) = row.maybe(5, "a process id")?
+            && !polls(startup).await
+        {
+            return Ok(Vec::new());
+        }
         if rows.first().is_some_and(|row| !row.flag(4, "a conflict").unwrap_or(false)) {
             rows.truncate(1);
         }

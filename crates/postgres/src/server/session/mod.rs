@@ -5,6 +5,7 @@
 //! Each call ends within its time limit, and its error shows whether the server is alive.
 
 mod backends;
+mod clients;
 mod prepared;
 mod probe;
 mod text_row;
@@ -27,6 +28,7 @@ use crate::tool::stall;
 use crate::versions;
 
 pub(crate) use backends::client_session;
+pub(crate) use clients::ClientProgress;
 pub use probe::{Probe, Replication, Slot, WalReceiver};
 pub use text_row::TextRow;
 
@@ -117,7 +119,12 @@ pub enum SessionError {
     #[error("lost the connection to PostgreSQL: {0}")]
     Lost(String),
     #[error("a PostgreSQL statement failed: {message} (SQLSTATE {code})")]
-    Statement { code: String, message: String },
+    Statement {
+        code: String,
+        message: String,
+        /// The file of PostgreSQL's source code that has raised the error. Unlike the message, it is never translated.
+        origin: String,
+    },
     /// This member's certificates cannot be used.
     #[error("{0}")]
     Certificates(String),
@@ -158,7 +165,11 @@ impl SessionError {
                 c if c == SqlState::CANNOT_CONNECT_NOW.code() => Self::StartingUp(message),
                 c if c.starts_with("28") => Self::AuthFailed(message),
                 c if c.starts_with("57P") => Self::Lost(message),
-                c => Self::Statement { code: c.to_owned(), message },
+                c => Self::Statement {
+                    code: c.to_owned(),
+                    message,
+                    origin: db.file().unwrap_or_default().to_owned(),
+                },
             };
         }
         let text = error.to_string();
