@@ -47,6 +47,9 @@ enum Command {
         /// Use 2,000 tables, a slow fsync, and a client that also creates and drops databases
         #[arg(long)]
         heavy: bool,
+        /// Inject only gray faults, such as a stopped process or a full volume; each stays until clients write again
+        #[arg(long, conflicts_with_all = ["witness", "second_site", "heavy"])]
+        gray: bool,
         /// System under test: a Howdah cluster or, as a control in which no anomaly may be found, one PostgreSQL server
         #[arg(long, default_value = "howdah", env = "AGAINST", value_parser = ["howdah", "postgres"])]
         against: String,
@@ -101,6 +104,7 @@ fn main() -> ExitCode {
             witness,
             second_site,
             heavy,
+            gray,
             against,
             through,
             without,
@@ -120,6 +124,7 @@ fn main() -> ExitCode {
                 witness,
                 second_site,
                 heavy,
+                gray,
                 against,
                 through,
                 without,

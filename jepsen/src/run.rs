@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use howdah_tests::gray::Volumes;
 use howdah_tests::net::Net;
 use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::test_env::PATIENCE;
@@ -17,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::check::outages::{FaultPeriod, longest_outage};
 use crate::check::{Anomaly, Verdict, lost};
 use crate::clients::{Clients, Endpoint, Endpoints, Histories, tables};
-use crate::nemesis::{Environment, Nemesis, RECOVERY_LIMIT, Target, sites};
+use crate::nemesis::{Environment, GrayCheck, Nemesis, RECOVERY_LIMIT, Target, sites};
 use crate::progress::Progress;
 use crate::schedule::{Schedule, ScheduledFault};
 use crate::verdicts::of_histories;
@@ -54,6 +55,9 @@ pub struct Plan {
     /// See [`heavy`].
     #[serde(default)]
     pub heavy: bool,
+    /// The only kind of fault is [`Nemesis::Gray`].
+    #[serde(default)]
+    pub gray: bool,
     /// The system under test: howdah or postgres.
     #[serde(default = "howdah")]
     pub against: String,
@@ -89,6 +93,7 @@ impl Plan {
         command.args(self.without.iter().flat_map(|what| ["--without", what]));
         command.args(self.witness.then_some("--witness"));
         command.args(self.heavy.then_some("--heavy"));
+        command.args(self.gray.then_some("--gray"));
         Ok(command)
     }
 }
@@ -190,13 +195,11 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     if plan.second_site {
         sites::prepare(&mut cluster, net.as_ref())?;
     }
-    let machines = Machine::prepare(&mut cluster, VOLUME_MB)?;
+    let (machines, volumes) = prepare_volumes(&plan, &mut cluster)?;
     let mut disks = Disks::prepare(&mut cluster)?;
     let available = [net.is_some(), !machines.is_empty(), disks.is_some()];
     let (kinds, mut skipped) = kinds(available, &plan);
-    for one in &skipped {
-        println!("SKIPPED {one}");
-    }
+    skipped.iter().for_each(|one| println!("SKIPPED {one}"));
     let has_consumer = consumer::configure(&mut cluster, &plan.mode)?;
     backups::start(&mut cluster).await?;
     let leader = cluster.leader().await?;
@@ -205,6 +208,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
         if plan.heavy { Some(heavy::make_heavy(&cluster, disks.as_mut()).await?) } else { None };
     let subscriber = if has_consumer { Some(consumer::start(&cluster).await?) } else { None };
     let (clients, _balancer) = start_clients(&plan, &cluster, net.as_ref(), dir, &mut skipped)?;
+    let gray = if plan.gray { Some(GrayCheck::start(&cluster, &volumes).await?) } else { None };
     let mut environment = Environment {
         cluster: &mut cluster,
         net: net.as_ref(),
@@ -213,8 +217,10 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
         copies: None,
         epoch: None,
         has_consumer,
+        gray,
     };
     let results = test_system(&plan, &kinds, &mut environment, clients, dir).await?;
+    drop(environment);
     let mut verdicts = results.verdicts;
     let versions = versions(&cluster)?;
     if results.recovered {
@@ -244,6 +250,14 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     }
     let (faults, histories) = (results.faults, results.histories);
     Ok(Outcome { plan, faults, verdicts, histories, skipped, versions })
+}
+
+/// Gray faults need other volumes than the rest.
+fn prepare_volumes(plan: &Plan, cluster: &mut Cluster) -> Result<(Vec<Machine>, Vec<Volumes>)> {
+    Ok(match plan.gray {
+        true => (Vec::new(), Volumes::prepare(cluster)?),
+        false => (Machine::prepare(cluster, VOLUME_MB)?, Vec::new()),
+    })
 }
 
 fn start_clients(
@@ -375,6 +389,7 @@ fn kinds([net, volumes, disks]: [bool; 3], plan: &Plan) -> (Vec<Nemesis>, Vec<St
     let (mode, mut kinds, mut skipped) = (plan.mode.as_str(), Vec::new(), Vec::new());
     // In strict mode, two servers accept writes only while both run.
     let applies = |one: &Nemesis| match one {
+        _ if plan.gray || *one == Nemesis::Gray => plan.gray && *one == Nemesis::Gray,
         Nemesis::WitnessKilled => plan.witness,
         Nemesis::SitesCut | Nemesis::OtherSiteDown | Nemesis::SiteSwitchover => plan.second_site,
         other => {

@@ -27,6 +27,7 @@ async fn eight_faults_cause_no_anomaly() -> Result<()> {
         witness: false,
         second_site: false,
         heavy: false,
+        gray: false,
         against: "howdah".into(),
         through: "direct".into(),
         without: Vec::new(),

@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod disks;
 pub mod failpoint;
 pub mod fault;
+pub mod gray;
 pub mod haproxy;
 pub mod heavy;
 pub mod keys;

@@ -178,12 +178,12 @@ impl Member {
         let log = File::create(self.logs.join(format!("howdah.{}.log", self.starts)))?;
         let mut command = net::command(self.netns.as_deref(), &self.test_env.howdah);
         if let Some((dir, path)) = &self.private_mount {
-            command = Command::new("unshare");
+            command = net::command(self.netns.as_deref(), "unshare");
             command.args([
                 "--mount",
                 "sh",
                 "-c",
-                r#"mount --bind "$0" "$1" && shift && exec "$@""#,
+                r#"mount --rbind "$0" "$1" && shift && exec "$@""#,
             ]);
             command.args([dir, path, &self.test_env.howdah]);
         }

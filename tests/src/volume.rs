@@ -142,6 +142,8 @@ impl Volume {
     /// Repairs the volume with e2fsck, as an administrator would after an error.
     pub fn repair(&self) -> Result<()> {
         self.detach()?;
+        // This also unmounts it in the mount namespaces of other members.
+        fs::remove_dir(&self.mount_point).and_then(|()| fs::create_dir(&self.mount_point))?;
         self.wait_until_unused()?;
         // Exit code 1 means that errors were corrected.
         let status = Command::new("e2fsck").args(["-fy"]).arg(&self.image).output()?.status;

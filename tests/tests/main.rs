@@ -13,6 +13,7 @@ mod early_elections;
 mod exhausted_resources;
 mod fetch_wal;
 mod floods;
+mod gray;
 mod health_checks;
 mod heavy;
 mod init;

@@ -8,7 +8,7 @@ use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::{Cluster, Disks, Machine};
 
 use super::injection::candidate;
-use super::{Nemesis, Ports, RECOVERY_LIMIT, SecondFault};
+use super::{GrayCheck, Nemesis, Ports, RECOVERY_LIMIT, SecondFault};
 use crate::run::System;
 
 /// A cluster, and the parts of its machines that faults can change.
@@ -26,6 +26,8 @@ pub struct Environment<'a> {
     pub epoch: Option<u64>,
     /// The cluster has a logical slot, and has recovered only when each member could continue it.
     pub has_consumer: bool,
+    /// Set in a run with gray faults.
+    pub gray: Option<GrayCheck<'a>>,
 }
 
 impl<'a> Environment<'a> {

@@ -6,11 +6,11 @@ use anyhow::{Context, Result};
 use howdah_rpc::control::RestartRequest;
 use howdah_tests::fault::suspend;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Fault, wait_up_to};
+use howdah_tests::{Cluster, Fault, Member, wait_up_to};
 
 use super::{
     COMMAND_TIMEOUT, Environment, Nemesis, RECOVERY_LIMIT, SHORT, administrator, busy, cut, data,
-    membership, mistakes, operator_actions, phase, sites,
+    gray, membership, mistakes, operator_actions, phase, sites,
 };
 use crate::backups;
 
@@ -34,6 +34,7 @@ impl Nemesis {
             Self::Member(fault) => {
                 fault.inject(environment.cluster, environment.net, index, length, rng).await
             }
+            Self::Gray => gray::inject(environment, index, rng).await,
             Self::DiskFull => data::fill(environment, index, length).await,
             Self::LogFull => data::fill_log(environment, index, length, rng).await,
             Self::PowerLost => data::lose_power(environment, &[index], length).await,
@@ -46,10 +47,7 @@ impl Nemesis {
             Self::WritesTorn => environment.disks()?.tear(environment.cluster, index, length).await,
             Self::DiskHung | Self::LogHung => data::hang(self, environment, index, length).await,
             Self::GuardStopped | Self::AgentAndGuardStopped => {
-                let member = &environment.cluster.members[index];
-                let mut pids = vec![member.guard()?];
-                pids.extend(member.agent().ok().filter(|_| self == Self::AgentAndGuardStopped));
-                suspend(&pids, length).await
+                self.suspend_guard(&environment.cluster.members[index], length).await
             }
             Self::LogWiped => data::wipe(environment, index, length, data::Wipe::Log).await,
             Self::LogOlder => data::restore_old_log(environment, index, length).await,
@@ -93,6 +91,14 @@ impl Nemesis {
             }
             _ => self.operate(environment.cluster, index, length).await,
         }
+    }
+
+    async fn suspend_guard(self, member: &Member, length: Duration) -> Result<()> {
+        let mut pids = vec![member.guard()?];
+        if self == Self::AgentAndGuardStopped {
+            pids.extend(member.agent().ok());
+        }
+        suspend(&pids, length).await
     }
 
     /// Commands of operators, and SQL commands.

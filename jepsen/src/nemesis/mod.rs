@@ -5,6 +5,7 @@ mod busy;
 mod cut;
 mod data;
 mod environment;
+mod gray;
 mod injection;
 mod membership;
 mod mistakes;
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use cut::{Ports, cut};
 pub use environment::Environment;
+pub use gray::GrayCheck;
 pub(crate) use operator_actions::repeat_sql;
 pub(crate) use second_fault::SecondFault;
 
@@ -166,6 +168,8 @@ pub enum Nemesis {
     OtherSiteDown,
     /// A switchover to the second site and back. Each time, the link breaks, or the leader or the target's site crashes.
     SiteSwitchover,
+    /// One of [`howdah_tests::gray::Gray`]. It stays until clients write again.
+    Gray,
 }
 
 /// The member that a fault affects.
@@ -293,6 +297,7 @@ impl Nemesis {
             | Self::WitnessKilled => true,
             Self::Member(Fault::Switchover) => false,
             Self::Member(_)
+            | Self::Gray
             | Self::DiskFull
             | Self::LogFull
             | Self::DiskHung
@@ -323,6 +328,7 @@ impl Nemesis {
             || matches!(
                 self,
                 Self::Wiped
+                    | Self::Gray
                     | Self::DataOlder
                     | Self::SnapshotRestored
                     | Self::Reinit
