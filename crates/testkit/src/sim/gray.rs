@@ -59,10 +59,14 @@ impl Sim {
         if matches!(gray(leader), None | Some(None | Some(Symptom::NeedsRestart))) {
             return false;
         }
-        let end = self.machines[leader].disk.wal.end.lsn;
+        let end = self.machines[leader].disk.wal.end;
         let is_fit = |name: &MemberName| {
-            let lag = end.bytes_since(self.machines[name].disk.wal.end.lsn);
+            let own = self.machines[name].disk.wal.end;
+            let lag = end.lsn.bytes_since(own.lsn);
+            // It lacks all that this leader has written, and will never receive it.
+            let is_stranded = own.timeline != end.timeline && !self.lasting.can_confirm(name);
             gray(name) == Some(None)
+                && !is_stranded
                 && self.reach_of(name).is_some()
                 && self.state.site_may_lead(name)
                 && self.state.restrictions(name).permit_leading()
