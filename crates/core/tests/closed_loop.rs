@@ -475,13 +475,19 @@ fn writes_resume_with_two_sites() {
     writes_resume(true);
 }
 
+fn with_gray_faults(seed: u64) -> Sim {
+    let sim = Sim::with(seed, in_drawn_mode(seed)).with_support().with_gray_faults();
+    if seed.is_multiple_of(5) { sim.with_lasting_faults() } else { sim }
+}
+
 #[test]
 fn writes_resume_despite_gray_faults() {
-    let totals = run_seeds(|seed| {
-        let sim = Sim::with(seed, in_drawn_mode(seed)).with_support().with_gray_faults();
-        if seed % 5 == 0 { sim.with_lasting_faults() } else { sim }
-    });
-    check_exceptions(&totals, 30);
+    check_exceptions(&run_seeds(with_gray_faults), 30);
+}
+
+#[test]
+fn an_election_awaits_a_candidate_that_restarts_with_fetched_wal() {
+    with_gray_faults(10090).run().unwrap_or_else(|trace| panic!("{trace}"));
 }
 
 /// The seed chooses one of the other variants. Their number has no common divisor with that of the modes, and is odd.

@@ -232,7 +232,15 @@ fn awaited_for_its_wal<'a>(
             (peer.running && peer.in_recovery && !is_former).then_some(view.timings.long_window);
         has_more.then_some(start_limit.max(window)).max(may_get_more)
     };
-    without_ballot(view, open).find_map(|name| {
+    // A candidate that has added fetched WAL replaces its ballot only when its server has started again.
+    let has_outdated_ballot = |name: &&MemberName| {
+        let peer = view.recent_peer(name).filter(|peer| !peer.running);
+        peer.zip(open.ballots.get(*name)).is_some_and(|(peer, ballot)| {
+            ballot.ineligible.is_none() && peer.position > ballot.position
+        })
+    };
+    let outdated = state.members.keys().filter(has_outdated_ballot);
+    without_ballot(view, open).chain(outdated).find_map(|name| {
         let is_deposed = open.reason == OpenReason::Operator && open.former.as_ref() == Some(name);
         let peer = view.recent_peer(name).filter(|_| !is_deposed)?;
         let evidence = Evidence::Failover { status: Some(peer), written: None };
