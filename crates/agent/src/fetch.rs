@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_core::cluster::election::fetch::Fetch;
+use howdah_backup::worker::election;
+use howdah_core::cluster::election::fetch::{Donor, Fetch};
 use howdah_core::member::host::Answer;
 use howdah_core::text::Diagnostic;
 use howdah_postgres::actions::fetch_wal::{self, Incoming, Piece};
@@ -37,6 +38,9 @@ pub async fn receive(
 
 /// If only the beginning of the WAL arrives, that is used, and the next attempt continues there.
 pub async fn wal(context: &Context, fetch: &Fetch) -> Result<Answer, RequestError> {
+    let Some(donor) = &fetch.donor else {
+        return election::fetch_archived(&context.node, &context.postgres, fetch).await;
+    };
     if fetch.is_optional {
         fetch_wal::check_restart(&context.postgres).await?;
     }
@@ -44,9 +48,9 @@ pub async fn wal(context: &Context, fetch: &Fetch) -> Result<Answer, RequestErro
     let incoming = Incoming::of(&context.postgres, fetch).await?;
     incoming.check_room()?;
     let mut failure =
-        RequestError::Failed(format!("the WAL of {} is damaged at {}", fetch.donor, fetch.from));
+        RequestError::Failed(format!("the WAL of {} is damaged at {}", donor.name, fetch.from));
     for piece in incoming.pieces() {
-        if let Err(why) = receive_piece(context, fetch, &incoming, &piece).await {
+        if let Err(why) = receive_piece(context, donor, &incoming, &piece).await {
             files::remove_if_there(&incoming.path(&piece))?;
             failure = why;
             break;
@@ -61,15 +65,15 @@ pub async fn wal(context: &Context, fetch: &Fetch) -> Result<Answer, RequestErro
 
 async fn receive_piece(
     context: &Context,
-    fetch: &Fetch,
+    donor: &Donor,
     incoming: &Incoming,
     piece: &Piece,
 ) -> Result<(), RequestError> {
-    let mut donor =
-        context.node.remote(&fetch.donor).map_err(|why| RequestError::Failed(why.to_string()))?;
-    let (what, limit) = (format!("WAL from {}", fetch.donor), context.node.timings().donor_silence);
+    let mut agent =
+        context.node.remote(&donor.name).map_err(|why| RequestError::Failed(why.to_string()))?;
+    let (what, limit) = (format!("WAL from {}", donor.name), context.node.timings().donor_silence);
     let mut file = incoming.begin(piece).await?;
-    let request = donor.fetch_wal(fetch.donor_data_id, piece.timeline, piece.range.clone());
+    let request = agent.fetch_wal(donor.data_id, piece.timeline, piece.range.clone());
     receive(request, (&mut file, &incoming.path(piece)), limit, &what).await?;
     Ok(incoming.complete(piece, file).await?)
 }

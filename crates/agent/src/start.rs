@@ -128,6 +128,9 @@ async fn serve(
     guard: GuardClient,
     events: std::sync::mpsc::Receiver<Event>,
 ) -> ExitCode {
+    if config.backup.is_some() {
+        howdah_backup::reserve::make_room_for_agent(&config.postgresql.data_dir);
+    }
     let ended = if config.is_witness {
         Box::pin(run_witness(config, program, guard, events)).await
     } else {

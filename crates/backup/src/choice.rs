@@ -1,27 +1,44 @@
-//! Plans a restore in each store, and chooses one of them. A restore never mixes two stores.
+//! Plans a restore in each store, chooses one of them, and makes sure that the other one has no further commits (rule R2). A
+//! restore never mixes two stores.
 
 use std::path::Path;
 
 use futures::future::join_all;
 use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::backup::Target;
+use howdah_core::safety_rules::safety_rules;
 use howdah_core::{Lsn, Timeline};
 use howdah_postgres::install::Install;
 
 use crate::forecast::{Forecast, forecast};
 use crate::pgbackrest::PgBackRest;
-use crate::plan::{self, Plan, Request};
+use crate::plan::{Plan, Planning, Reader, Request};
 use crate::progress::Meter;
 use crate::recovery::Site;
-use crate::{BackupError, Contents, Result};
+use crate::{BackupError, Contents, Result, file_name};
 
 /// A restore that one store can provide.
 pub struct Offer<'a> {
     pub store: &'a BackupConfig,
     pub engine: PgBackRest,
+    pub contents: Contents,
     pub plan: Plan,
     pub forecast: Forecast,
-    newest_timeline: Timeline,
+}
+
+/// What is known about a store. A store that cannot be read can have anything.
+#[derive(Clone)]
+pub enum Opened {
+    Archive(Box<(PgBackRest, Contents)>),
+    /// It is known not to have this archive, for this reason.
+    Nothing(String),
+    Unreadable(String),
+}
+
+impl From<Result<(PgBackRest, Contents)>> for Opened {
+    fn from(read: Result<(PgBackRest, Contents)>) -> Self {
+        read.map_or_else(|why| Self::Unreadable(why.0), |archive| Self::Archive(Box::new(archive)))
+    }
 }
 
 /// The member on which a restore is planned.
@@ -34,94 +51,126 @@ pub struct Planner<'a> {
 }
 
 impl Planner<'_> {
+    /// The restore from the store with this `name`, or from the best one if the name is empty.
+    pub async fn choose<'s, F: Future<Output = Opened>>(
+        &self,
+        (backup, name): (&'s BackupConfig, &str),
+        open: impl Fn(&'s BackupConfig) -> F,
+    ) -> Result<Offer<'s>> {
+        let stores = named(backup, name)?;
+        let pending: Vec<_> = stores.iter().map(|store| self.ask(store, open(store))).collect();
+        let (mut offers, mut failures, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+        for ((opened, offer), store) in join_all(pending).await.into_iter().zip(&stores) {
+            let failure = offer.as_ref().err().map(ToString::to_string);
+            failures.extend(failure.iter().map(|why| match stores.len() {
+                1 => why.clone(),
+                _ => format!("{} store: {why}", store.name.as_str()),
+            }));
+            answers.push((store.name, opened, failure));
+            offers.extend(offer);
+        }
+        // Among equal offers, this is the first one.
+        let best =
+            offers.into_iter().min_by_key(|offer| std::cmp::Reverse(offer.rank(self.request)));
+        let best = best.ok_or_else(|| BackupError(failures.join("; ")))?;
+        let is_accepted = self.request.accept_gap || !safety_rules().all_stores_count;
+        let other = backup.stores().find(|store| store.name != best.store.name);
+        if let Some(other) = other.filter(|_| !is_accepted && !best.plan.open_ends.is_empty()) {
+            let (opened, failure) = match answers.into_iter().find(|(name, ..)| *name == other.name)
+            {
+                Some((_, opened, failure)) => (opened, failure),
+                None => (open(other).await, None),
+            };
+            self.refuse_if_other_has_more(&best, (other, &opened), failure)?;
+        }
+        Ok(best)
+    }
+
+    async fn ask<'s>(
+        &self,
+        store: &'s BackupConfig,
+        opening: impl Future<Output = Opened>,
+    ) -> (Opened, Result<Offer<'s>>) {
+        let opened = opening.await;
+        let offer = match opened.clone() {
+            Opened::Archive(archive) => Box::pin(self.offer(store, archive.0, archive.1)).await,
+            Opened::Nothing(why) | Opened::Unreadable(why) => Err(BackupError(why)),
+        };
+        (opened, offer)
+    }
+
     pub async fn offer<'s>(
         &self,
         store: &'s BackupConfig,
         engine: PgBackRest,
-        contents: &Contents,
+        contents: Contents,
     ) -> Result<Offer<'s>> {
-        let plan = plan::plan(&engine, contents, self.request.clone(), self.accept_gap).await?;
-        let (install, data_dir, meter) = (self.install, self.data_dir, &Meter::new(|_| ()));
+        let Self { install, data_dir, request, accept_gap } = *self;
+        let meter = &Meter::new(|_| ());
         let site = Site { engine: &engine, install, data_dir, jobs: store.jobs, meter };
-        if !self.request.replaces_nothing {
+        let reader = Reader::new(&site, &contents).await?;
+        let plan =
+            Planning { reader: &reader, contents: &contents, request, accept_gap }.plan().await?;
+        if !request.replaces_nothing {
             site.check(&plan.backup).await?;
         }
-        let forecast = forecast(&site, &plan, &contents.catalog).await?;
-        Ok(Offer { store, engine, plan, forecast, newest_timeline: contents.newest_timeline() })
+        let forecast = forecast(&reader, &plan, &contents.catalog).await?;
+        drop(reader);
+        Ok(Offer { store, engine, contents, plan, forecast })
     }
 
-    /// The refusal of a restore that could omit archived commits. `why` says what is known about the other store.
-    pub fn refuse_loss(&self, chosen: &Offer<'_>, why: &str) -> Result<()> {
-        if self.request.accept_gap || self.request.target != Target::Latest {
-            return Ok(());
-        }
+    /// `failure` says why the other store has made no offer.
+    fn refuse_if_other_has_more(
+        &self,
+        chosen: &Offer<'_>,
+        (other, opened): (&BackupConfig, &Opened),
+        failure: Option<String>,
+    ) -> Result<()> {
+        let (own, other) = (chosen.store.name.as_str(), other.name.as_str());
+        let what = match opened {
+            Opened::Nothing(_) => return Ok(()),
+            Opened::Unreadable(why) => format!(
+                "the {other} store cannot be read ({why}), and may have commits that the {own} store lacks; repair it"
+            ),
+            Opened::Archive(archive) => {
+                let (theirs, ours) =
+                    (&archive.1.catalog.segments, &chosen.contents.catalog.segments);
+                let mut ends = chosen.plan.open_ends.iter();
+                let Some(segment) = ends.find_map(|range| theirs.first_missing_in(ours, range))
+                else {
+                    return Ok(());
+                };
+                let name = file_name(segment, chosen.contents.segment_size);
+                let has = format!(
+                    "the {other} store has WAL from {name} on, which the {own} store lacks"
+                );
+                match failure {
+                    Some(why) => {
+                        format!("{has}, but cannot provide this restore ({why}); repair it")
+                    }
+                    None => format!("{has}; restore from the {other} store"),
+                }
+            }
+        };
         Err(BackupError(format!(
-            "the WAL in the {} store ends at {}, and {why}; restore from the other store, or accept the loss of the later \
-             commits with {}",
-            chosen.store.name.as_str(),
-            chosen.plan.reach.end,
+            "{what}, or accept the loss of these commits with {}",
             self.accept_gap
         )))
-    }
-
-    /// Positions cannot be compared across a restore, which moves them back.
-    pub fn require_timeline(&self, chosen: &Offer<'_>, present: Timeline) -> Result<()> {
-        if chosen.newest_timeline >= present {
-            return Ok(());
-        }
-        self.refuse_loss(chosen, &format!("the cluster has continued on timeline {present}"))
-    }
-
-    /// Fails if the cluster's log says that the other store has WAL up to a later position.
-    pub fn require_wal_until(&self, chosen: &Offer<'_>, archived: Lsn) -> Result<()> {
-        if self.request.undo || chosen.plan.reach.end >= archived {
-            return Ok(());
-        }
-        self.refuse_loss(chosen, &format!("the other store has WAL up to {archived}"))
     }
 }
 
 impl Offer<'_> {
-    /// A newer timeline is better, and then a later commit before a target time. Unless the WAL is known to reach the target,
-    /// more WAL is better, too.
-    fn rank(&self) -> impl Ord + use<> {
+    /// For a time, a restore that is known to be complete is better, and then one with a later commit. Otherwise, a newer
+    /// timeline is better and, unless the WAL reaches the target, more WAL.
+    fn rank(&self, request: &Request) -> impl Ord + use<> {
         let (plan, flawless) = (&self.plan, self.plan.backup.flaw.is_none());
-        let unless_reached = |is_reached, end| if is_reached { Lsn(u64::MAX) } else { end };
-        let Target::Time(_) = plan.target else {
-            let is_reached = matches!(plan.target, Target::Lsn(lsn) if lsn < plan.reach.end);
-            return (
-                self.newest_timeline,
-                None,
-                unless_reached(is_reached, plan.reach.end),
-                flawless,
-            );
-        };
-        // WAL from after a recovery passes the target, even if the store lacks the last commits of the lost leader.
-        let (timeline, end) = match plan.later_recovery {
-            Some(fork) => (fork.timeline, fork.end.min(plan.reach.end)),
-            None => (plan.path.timeline, plan.reach.end),
-        };
-        let last_commit = self.forecast.last_commit;
-        (timeline, last_commit, unless_reached(last_commit.is_some(), end), flawless)
-    }
-}
-
-/// The offers of these stores, the best one first; among equal ones, that of the first store. Fails if there is none.
-pub async fn offers<'s, F: Future<Output = Result<Offer<'s>>>>(
-    stores: &[&'s BackupConfig],
-    offer: impl Fn(&'s BackupConfig) -> F,
-) -> Result<Vec<Offer<'s>>> {
-    let pending: Vec<F> = stores.iter().copied().map(offer).collect();
-    let (mut offers, mut failures) = (Vec::new(), Vec::new());
-    for (result, store) in join_all(pending).await.into_iter().zip(stores) {
-        match result {
-            Ok(offer) => offers.push(offer),
-            Err(why) if stores.len() == 1 => return Err(why),
-            Err(why) => failures.push(format!("{} store: {why}", store.name.as_str())),
+        let end = if plan.target == Target::Latest { plan.reach.end } else { Lsn(u64::MAX) };
+        if let Target::Time(_) = request.target {
+            let is_complete = plan.open_ends.is_empty() && plan.end.stop.is_some();
+            return (Timeline(0), is_complete, self.forecast.last_commit, end, flawless);
         }
+        (self.contents.newest_timeline(), true, None, end, flawless)
     }
-    offers.sort_by_key(|offer| std::cmp::Reverse(offer.rank()));
-    if offers.is_empty() { Err(BackupError(failures.join("; "))) } else { Ok(offers) }
 }
 
 /// The store with this name, or all stores if the name is empty.

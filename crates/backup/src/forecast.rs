@@ -1,26 +1,18 @@
-//! Where a restore will end, and how much space and time it will need. The answers come from samples of the WAL.
-
-mod sample;
+//! How much space and time a restore will need. The answers come from samples of the WAL.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::catalog::Catalog;
-use howdah_postgres::control::ControlData;
-use howdah_postgres::files::IoContext as _;
 use howdah_postgres::layout::entries;
 use jiff::Timestamp;
-use sample::{Sample, Sampler};
 
-use crate::plan::Plan;
-use crate::recovery::{Site, working_segments};
-use crate::{BackupError, Engine, Result, timestamp, work_dir};
+use crate::plan::{Plan, Reader, Sample};
+use crate::recovery::working_segments;
+use crate::{Engine, Result, timestamp};
 
-/// At most this many consecutive segments are read to find a commit.
-const SEARCHED: u64 = 16;
 /// The number of segments that stand for all that are replayed.
 const SAMPLES: u64 = 8;
 /// The start and the end of a recovery, and the stop and the start of the server.
@@ -40,110 +32,29 @@ pub struct Forecast {
     pub duration: Duration,
 }
 
-/// Where the recovery will end.
-#[derive(Clone, Copy)]
-struct End {
-    /// The number of the last segment that it needs.
-    segment: u64,
-    last_commit: Option<u64>,
-}
-
 /// # Errors
-/// Fails also if the archive ends before the target, because the recovery would then fail.
+/// Fails if one of the samples cannot be read, because the recovery would then fail, too.
 pub async fn forecast(
-    site: &Site<'_, impl Engine>,
+    reader: &Reader<'_, impl Engine>,
     plan: &Plan,
     catalog: &Catalog,
 ) -> Result<Forecast> {
-    let size = plan.path.segment_size;
+    let (site, size, end) = (reader.site, plan.path.segment_size, plan.end);
     let first = plan.backup.start.0 / size;
-    let last = (plan.reach.end.0 / size).saturating_sub(1).max(first);
-    let (mut end, mut samples) = (End { segment: last, last_commit: None }, Vec::new());
-    // The engine needs a control file to fetch a segment. A restore does not depend on the answers.
-    if ControlData::read(site.install, site.data_dir).await.is_ok() {
-        let dir = work_dir(site.data_dir);
-        let scratch = tempfile::tempdir_in(&dir).context("create a directory in", &dir)?;
-        let mut sampler = Sampler::new(site, plan, scratch.path());
-        end = find_end(&mut sampler, plan, (first, last)).await?;
-        let count = SAMPLES.min(end.segment - first + 1);
-        for nth in 0..count {
-            let number = first + (end.segment - first + 1) * (2 * nth + 1) / (2 * count);
-            samples.push(sampler.get(number).await.clone());
-        }
+    let (segments, mut samples) = (end.segment - first + 1, Vec::new());
+    let count = SAMPLES.min(segments);
+    for nth in 0..count {
+        let number = first + segments * (2 * nth + 1) / (2 * count);
+        samples.push(reader.sample(&plan.path, number, &plan.target).await?);
     }
-    let segments = end.segment - first + 1;
     let grown = data_bytes_at(site.data_dir, plan, catalog, Lsn((end.segment + 1) * size)).await?;
     let data_bytes = grown.max(plan.backup.bytes + growth_bytes(&samples));
     Ok(Forecast {
-        last_commit: end.last_commit.map(timestamp),
+        last_commit: end.last_commit.map(|(at, _)| timestamp(at)),
         wal_bytes: segments * size,
         space_bytes: data_bytes + working_segments(site.jobs).min(segments + 1) * size,
         duration: OVERHEAD + files_time(plan, catalog) + wal_time(&samples, segments, site.jobs),
     })
-}
-
-async fn find_end(
-    sampler: &mut Sampler<'_, impl Engine>,
-    plan: &Plan,
-    (first, last): (u64, u64),
-) -> Result<End> {
-    let segment = match plan.target {
-        Target::Name(_) => return Ok(End { segment: last, last_commit: None }),
-        Target::Latest => last,
-        Target::Lsn(lsn) => (lsn.0 / plan.path.segment_size).clamp(first, last),
-        Target::Time(_) => bisect(sampler, first, last).await,
-    };
-    let mut last_commit = None;
-    for number in (first..=segment).rev().take(SEARCHED as usize) {
-        let sample = sampler.get(number).await;
-        last_commit = sample.last_commit;
-        if last_commit.is_some() || sample.is_unknown {
-            break;
-        }
-    }
-    let is_beyond = match plan.target {
-        Target::Lsn(lsn) => lsn >= plan.reach.end,
-        Target::Time(_) => {
-            let sample = sampler.get(segment).await;
-            segment == last && last_commit.is_some() && !sample.passes_target && !sample.is_unknown
-        }
-        Target::Name(_) | Target::Latest => false,
-    };
-    if !is_beyond {
-        return Ok(End { segment, last_commit });
-    }
-    let (end, options) = match plan.reach.gap {
-        Some(_) => ("has a gap", "--latest --accept-gap"),
-        None => ("ends", "--latest"),
-    };
-    let last = last_commit.map(|at| format!(", after a commit at {}", timestamp(at)));
-    Err(BackupError(format!(
-        "the archive {end} before this target{}; choose an earlier one, or {options}",
-        last.unwrap_or_default()
-    )))
-}
-
-/// The first segment with a transaction that ends after the target; `high` if there is none.
-async fn bisect(sampler: &mut Sampler<'_, impl Engine>, mut low: u64, mut high: u64) -> u64 {
-    let mut found = high;
-    while low <= high {
-        let middle = low.midpoint(high);
-        // A long transaction can fill many segments.
-        let mut number = middle;
-        while number < high.min(middle + SEARCHED) && !sampler.get(number).await.has_times {
-            number += 1;
-        }
-        let sample = sampler.get(number).await;
-        if sample.passes_target {
-            found = number;
-        }
-        match middle.checked_sub(1) {
-            _ if sample.has_times && !sample.passes_target => low = number + 1,
-            Some(before) if sample.passes_target || number == high => high = before,
-            _ => low = number + 1,
-        }
-    }
-    found
 }
 
 /// Interpolates between the size of the backup, and that of the next one or of the present data.

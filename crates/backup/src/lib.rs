@@ -2,13 +2,16 @@
 
 pub mod branches;
 pub mod choice;
+pub mod contents;
 pub mod drill;
 pub mod forecast;
+pub mod judgement;
 pub mod pgbackrest;
 pub mod plan;
 pub mod private;
 pub mod progress;
 pub mod recovery;
+pub mod reserve;
 pub mod scripts;
 pub mod wal;
 pub mod worker;
@@ -16,8 +19,9 @@ pub mod worker;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+pub use contents::{Contents, Scope};
 use howdah_config::HostPort;
-use howdah_core::cluster::backup::catalog::{Backup, Catalog};
+use howdah_core::cluster::backup::catalog::Backup;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::{Position, Timeline};
 use howdah_postgres::local::RequestError;
@@ -62,30 +66,6 @@ impl From<BackupError> for RequestError {
 
 pub type Result<T> = std::result::Result<T, BackupError>;
 
-/// What an archive contains.
-#[derive(Clone, Debug, Default)]
-pub struct Contents {
-    /// The major version of PostgreSQL.
-    pub major: Option<u32>,
-    /// It has no segments unless [`Engine::contents`] has returned it.
-    pub catalog: Catalog,
-    pub history_files: BTreeSet<Timeline>,
-    /// The timelines of the cluster's present history according to its log; empty if the log is not available.
-    pub own_history: Vec<Timeline>,
-    pub segment_size: u64,
-}
-
-impl Contents {
-    /// The timeline on which the cluster has archived last. A history file is archived only when its timeline is in use, but
-    /// a copy of the cluster can have added a higher one.
-    pub fn newest_timeline(&self) -> Timeline {
-        let is_own = |timeline: &&Timeline| {
-            self.own_history.is_empty() || self.own_history.contains(timeline)
-        };
-        self.history_files.iter().rfind(is_own).copied().unwrap_or(Timeline(1))
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tablespace {
     pub oid: u32,
@@ -125,9 +105,7 @@ pub trait Engine: Sync {
     fn archives(&self) -> impl Future<Output = Result<Vec<String>>> + Send;
     /// Oldest first. Fails unless the archive exists and can be read.
     fn backups(&self) -> impl Future<Output = Result<Vec<Backup>>> + Send;
-    /// The backups and the history files. Unlike the list of the segments, this is always short.
-    fn outline(&self) -> impl Future<Output = Result<Contents>> + Send;
-    fn contents(&self) -> impl Future<Output = Result<Contents>> + Send;
+    fn contents(&self, scope: Scope) -> impl Future<Output = Result<Contents>> + Send;
     /// Stores a segment or a history file. A segment that exists with other contents is an error.
     fn push(&self, file: &Path) -> impl Future<Output = Result<()>> + Send;
     /// Writes a segment or a history file to `to`, and returns whether the archive has it. `data_dir` is any data of
@@ -139,15 +117,23 @@ pub trait Engine: Sync {
         to: &Path,
     ) -> impl Future<Output = Result<bool>> + Send;
     fn history_file(&self, timeline: Timeline) -> impl Future<Output = Result<String>> + Send;
-    /// Backs up the local server, and returns the files with damaged pages.
+    /// The cluster-wide settings that are kept with the backups, if there are any.
+    fn settings(&self) -> impl Future<Output = Result<Option<String>>> + Send;
+    fn store_settings(&self, text: &str) -> impl Future<Output = Result<()>> + Send;
+    /// Backs up the local server, and returns its files with damaged pages.
     fn backup(
         &self,
         order: BackupOrder<'_>,
         on_percent: OnPercent<'_>,
     ) -> impl Future<Output = Result<Vec<String>>> + Send;
-    /// Reads one backup or all of them, with their WAL, and compares the checksums. The store remembers which backups
-    /// have failed.
+    /// Reads one backup or all of them, with their WAL, and compares the checksums. The store remembers which backups and
+    /// segments are damaged, and only new damage is an error.
     fn verify(&self, only: Option<&str>) -> impl Future<Output = Result<()>> + Send;
+    /// Lets the store remember the segments with which its gaps begin. Returns one that it did not know.
+    fn remember_gaps(
+        &self,
+        gaps: &BTreeSet<String>,
+    ) -> impl Future<Output = Result<Option<String>>> + Send;
     /// Removes all but the newest full backups, and what depends on the removed ones.
     fn expire(&self, keep_full: usize) -> impl Future<Output = Result<()>> + Send;
     fn tablespaces(&self, label: &str) -> impl Future<Output = Result<Vec<Tablespace>>> + Send;

@@ -1,33 +1,44 @@
 //! The [`Engine`] pgBackRest. Its secrets are in a configuration file that only this user can read.
 
+mod checking;
 mod config;
 mod info;
+mod listing;
 pub mod messages;
 mod places;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub use config::Local;
 use howdah_core::Timeline;
-use howdah_core::cluster::backup::catalog::{Backup, Flaw};
+use howdah_core::cluster::backup::catalog::Backup;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_postgres::tool::{Tool, ToolError};
 use howdah_postgres::{files, history, session};
 use messages::Messages;
+use tokio::sync::watch;
 
-use crate::{BackupError, BackupOrder, Contents, Engine, OnPercent, Result, Tablespace, store_dir};
+use crate::{
+    BackupError, BackupOrder, Contents, Engine, OnPercent, Result, Scope, Tablespace, store_dir,
+};
 
-/// How long a command that transfers single files or lists may make no progress. Those that take hours have several
-/// processes, which pgBackRest watches itself.
-const STALL: Duration = Duration::from_secs(90);
+/// How long a command may make no progress.
+pub const STALL: Duration = Duration::from_secs(90);
+/// The same for a restore that cannot simply be repeated, so that it survives the restart of a file server.
+const RESTORE_STALL: Duration = Duration::from_secs(600);
+/// The same for a backup that waits for the leader's checkpoint. It is longer than `protocol-timeout`.
+const CHECKPOINT_STALL: Duration = Duration::from_secs(7300);
 /// The same for the list of backups, for which an operator may be waiting.
 const ANSWER: Duration = Duration::from_secs(10);
 /// The exit code if the archive has a segment with the same name and other contents.
 const DUPLICATE: i32 = 45;
 /// The exit code if the archive lacks a file.
 const NOT_FOUND: i32 = 1;
+/// The file with the cluster-wide settings, beside the history files. pgBackRest ignores it.
+const SETTINGS: &str = "howdah-settings.json";
 
 #[derive(Clone)]
 pub struct PgBackRest {
@@ -39,6 +50,10 @@ pub struct PgBackRest {
     local: Option<Local>,
     /// The bucket is read as it was at this time.
     as_of: Option<jiff::Timestamp>,
+    /// Replaces the usual limits for a command without progress.
+    stall_limit: Option<Duration>,
+    /// The directory of the WAL, once it is known.
+    wal_dir: Arc<OnceLock<String>>,
 }
 
 pub(crate) fn config_file(data_dir: &Path, store: StoreName) -> PathBuf {
@@ -72,13 +87,7 @@ fn fetch_command(program: &Path, config: &Path) -> Vec<String> {
 pub async fn try_out(program: &Path, data_dir: &Path, empty: &Path) -> Result<()> {
     let config = empty.join("pgbackrest.conf");
     files::overwrite(&config, b"[global]\nlog-level-file=off\nlog-level-console=off\nlog-level-stderr=warn\nlog-timestamp=n\n", 0o600)?;
-    let engine = PgBackRest {
-        program: program.to_owned(),
-        config,
-        stanza: "trial".to_owned(),
-        local: None,
-        as_of: None,
-    };
+    let engine = PgBackRest::reading(program.to_owned(), config, "trial".to_owned());
     let tool = engine.command("stanza-create").arg("--no-online").path_arg("--pg1-path", data_dir);
     let tool = tool
         .path_arg("--repo1-path", &empty.join("store"))
@@ -87,6 +96,11 @@ pub async fn try_out(program: &Path, data_dir: &Path, empty: &Path) -> Result<()
 }
 
 impl PgBackRest {
+    fn reading(program: PathBuf, config: PathBuf, stanza: String) -> Self {
+        let wal_dir = Arc::default();
+        Self { program, config, stanza, local: None, as_of: None, stall_limit: None, wal_dir }
+    }
+
     /// Writes the configuration file for the cluster's own archive.
     pub fn new(stanza: &str, local: Local) -> Result<Self> {
         let config = config_file(&local.data_dir, local.backup.name);
@@ -103,7 +117,7 @@ impl PgBackRest {
             let config = config.display();
             BackupError(format!("{config} does not exist; start Howdah on this member once"))
         })?;
-        Ok(Self { program: program.to_owned(), config, stanza, local: None, as_of: None })
+        Ok(Self::reading(program.to_owned(), config, stanza))
     }
 
     /// The same store, with the archive of another cluster.
@@ -116,7 +130,17 @@ impl PgBackRest {
     fn with_file(stanza: &str, local: Local, config: PathBuf) -> Result<Self> {
         files::write_if_changed(&config, local.render(stanza)?.as_bytes(), 0o600)?;
         let (program, stanza) = (local.backup.program.clone(), stanza.to_owned());
-        Ok(Self { program, config, stanza, local: Some(local), as_of: None })
+        Ok(Self { local: Some(local), ..Self::reading(program, config, stanza) })
+    }
+
+    /// Lets listings, transfers of single files, and restores fail after this time without progress.
+    #[must_use]
+    pub fn with_stall_limit(self, limit: Duration) -> Self {
+        Self { stall_limit: Some(limit), ..self }
+    }
+
+    fn stall(&self) -> Duration {
+        self.stall_limit.unwrap_or(STALL)
     }
 
     pub fn archive_name(&self) -> &str {
@@ -205,45 +229,41 @@ impl PgBackRest {
 
     async fn info(&self, set: Option<&str>) -> Result<info::Stanza> {
         let tool = self.command("info").arg("--output=json");
-        info::stanza(&match set {
+        let info = info::stanza(&match set {
             Some(set) => {
                 self.output(tool.arg(format!("--set={set}")).with_stall_limit(STALL)).await?
             }
             None => self.output(tool.with_stall_limit(ANSWER)).await?,
-        })
+        })?;
+        self.wal_dir.get_or_init(|| self.archive_dir(&info));
+        Ok(info)
     }
 
     fn archive_dir(&self, info: &info::Stanza) -> String {
         format!("archive/{}/{}", self.stanza, info.archive_id())
     }
 
-    /// The list in `backup.info` does not show that a backup was deleted.
-    async fn backups_of(&self, info: &info::Stanza) -> Result<Vec<Backup>> {
-        let stored = self.names(&[&format!("backup/{}", self.stanza)], STALL).await?;
-        info.backups(&stored.iter().map(String::as_str).collect())
-    }
-
-    async fn read_contents(&self, with_segments: bool) -> Result<Contents> {
-        let info = self.info(None).await?;
-        let mut contents = Contents {
-            major: info.archive_id().split('-').next().and_then(|it| it.parse().ok()),
-            segment_size: info.segment_size(),
-            ..Contents::default()
+    /// Reads a text file beside the WAL.
+    async fn read_file(&self, name: &str) -> Result<Option<String>> {
+        let dir = match self.wal_dir.get() {
+            Some(dir) => dir.clone(),
+            None => self.archive_dir(&self.info(None).await?),
         };
-        contents.catalog.backups = self.backups_of(&info).await?;
-        let dir = self.archive_dir(&info);
-        let args: &[&str] = if with_segments { &[&dir, "--recurse"] } else { &[&dir] };
-        self.list(args, STALL, |path| info::add_file(&mut contents, path)).await?;
-        Ok(contents)
+        let tool = self.command("repo-get").arg("--ignore-missing").arg(format!("{dir}/{name}"));
+        let mut text = String::new();
+        let collect = |line: &str| text.extend([line, "\n"]);
+        let code =
+            self.run_with(tool.with_stall_limit(self.stall()), NOT_FOUND, collect, |_| ()).await?;
+        Ok((code == 0).then_some(text))
     }
 
-    async fn annotate(&self, label: &str, key: &str, applies: bool) {
-        let value = if applies { "y" } else { "" };
-        let tool = self.command("annotate").arg(format!("--set={label}"));
-        let tool = tool.arg(format!("--annotation={key}={value}")).with_stall_limit(STALL);
-        if let Err(why) = self.output(tool).await {
-            tracing::warn!(%why, label, key, "cannot record the state of a backup in the store");
-        }
+    /// `archive-push` stores or replaces any file that is no segment as it does a history file. Version 2.60 has no `repo-put`.
+    async fn write_file(&self, name: &str, text: &str) -> Result<()> {
+        let file = self.config.with_file_name(name);
+        files::overwrite(&file, text.as_bytes(), 0o600)?;
+        let pushed = self.push(&file).await;
+        files::remove_if_there(&file)?;
+        pushed
     }
 }
 
@@ -258,30 +278,38 @@ impl Engine for PgBackRest {
     }
 
     async fn backups(&self) -> Result<Vec<Backup>> {
-        self.backups_of(&self.info(None).await?).await
+        let info = self.info(None).await?;
+        info.backups(&self.stored_labels().await?)
     }
 
-    async fn outline(&self) -> Result<Contents> {
-        self.read_contents(false).await
-    }
-
-    async fn contents(&self) -> Result<Contents> {
-        self.read_contents(true).await
+    async fn contents(&self, scope: Scope) -> Result<Contents> {
+        Box::pin(self.read_contents(scope)).await
     }
 
     async fn push(&self, file: &Path) -> Result<()> {
-        self.output(self.command("archive-push").arg(file).with_stall_limit(STALL)).await.map(drop)
+        self.output(self.command("archive-push").arg(file).with_stall_limit(self.stall()))
+            .await
+            .map(drop)
     }
 
     async fn fetch(&self, data_dir: &Path, name: &str, to: &Path) -> Result<bool> {
         let tool = self.command("archive-get").path_arg("--pg1-path", data_dir).arg(name).arg(to);
-        Ok(self.run_with(tool.with_stall_limit(STALL), NOT_FOUND, |_| (), |_| ()).await? == 0)
+        Ok(self.run_with(tool.with_stall_limit(self.stall()), NOT_FOUND, |_| (), |_| ()).await?
+            == 0)
     }
 
     async fn history_file(&self, timeline: Timeline) -> Result<String> {
-        let dir = self.archive_dir(&self.info(None).await?);
-        let tool = self.command("repo-get").arg(format!("{dir}/{}", history::file_name(timeline)));
-        self.output(tool.with_stall_limit(STALL)).await
+        let name = history::file_name(timeline);
+        let gone = || BackupError(format!("the archive lacks the file {name}"));
+        self.read_file(&name).await?.ok_or_else(gone)
+    }
+
+    async fn settings(&self) -> Result<Option<String>> {
+        self.read_file(SETTINGS).await
+    }
+
+    async fn store_settings(&self, text: &str) -> Result<()> {
+        self.write_file(SETTINGS, text).await
     }
 
     async fn backup(
@@ -296,35 +324,29 @@ impl Engine for PgBackRest {
         let tool = self.with_sessions(options.iter().fold(self.command("backup"), add))?;
         let mut damaged = Vec::new();
         let note = |line: &str| damaged.extend(messages::damaged_file(line).map(str::to_owned));
-        self.transfer(tool.env("TZ", zone), on_percent, note).await?;
-        let newest = self.backups().await?.pop().filter(|_| damaged.is_empty());
-        if let Some(backup) = newest.filter(|it| it.flaw == Some(Flaw::DamagedPages)) {
-            self.annotate(&backup.label, info::PAGES_ARE_INTACT, true).await;
+        let (limit, present_limit) = watch::channel(CHECKPOINT_STALL);
+        let on_percent = |percent| {
+            limit.send_replace(STALL);
+            on_percent(percent);
+        };
+        self.transfer(tool.env("TZ", zone).with_hang_limit(present_limit), &on_percent, note)
+            .await?;
+        let info = self.info(None).await?;
+        if let Some(newest) = info.labels().last().filter(|_| damaged.is_empty()) {
+            self.judge_page_errors(&info, newest).await?;
         }
         Ok(damaged)
     }
 
     async fn verify(&self, only: Option<&str>) -> Result<()> {
-        let mut backups = self.backups().await?;
-        backups.retain(|it| only.is_none_or(|label| label == it.label));
-        let tool = self.command("verify").arg("--output=text").arg("--verbose");
-        let tool = only.iter().fold(tool, |tool, label| tool.arg(format!("--set={label}")));
-        // The exit code is 0 even if files are damaged.
-        let report = self.output(tool).await?;
-        let mut faults = messages::faults(&report);
-        for Backup { label, flaw, .. } in &backups {
-            let has_failed = !messages::is_valid(&report, label);
-            if has_failed && !faults.iter().any(|it| it.contains(&format!("{label},"))) {
-                faults.push(format!("the backup {label} has no files, or no list of them"));
-            }
-            if *flaw == (!has_failed).then_some(Flaw::FailedVerification) {
-                self.annotate(label, info::FAILED_VERIFICATION, has_failed).await;
-            }
-        }
-        if faults.is_empty() {
-            return Ok(());
-        }
-        Err(BackupError(format!("the store has damaged or missing files: {}", faults.join("; "))))
+        Box::pin(self.verify_and_record(only)).await
+    }
+
+    async fn remember_gaps(&self, gaps: &BTreeSet<String>) -> Result<Option<String>> {
+        let info = self.info(None).await?;
+        let new = gaps.difference(&info.segments_in(info::MISSING_WAL)).next().cloned();
+        self.record_segments(&info, info::MISSING_WAL, gaps).await?;
+        Ok(new)
     }
 
     async fn expire(&self, keep_full: usize) -> Result<()> {
@@ -332,7 +354,7 @@ impl Engine for PgBackRest {
             .accepting_page_errors("expire")
             .await?
             .arg(format!("--repo1-retention-full={keep_full}"));
-        self.output(tool).await.map(drop)
+        self.output(tool.with_hang_limit(watch::channel(STALL).1)).await.map(drop)
     }
 
     async fn tablespaces(&self, label: &str) -> Result<Vec<Tablespace>> {
@@ -355,6 +377,8 @@ impl Engine for PgBackRest {
         let map = |tool: Tool, it: &Tablespace| {
             tool.path_arg(&format!("--tablespace-map={}", it.oid), &it.location)
         };
+        let tool =
+            tool.with_hang_limit(watch::channel(self.stall_limit.unwrap_or(RESTORE_STALL)).1);
         self.transfer(tablespaces.iter().fold(tool, map), on_percent, |_| ()).await
     }
 

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use howdah_config::Config;
 use howdah_config::backup::BackupConfig;
+use howdah_core::cluster::backup::BackupConflict;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
-use howdah_core::{Lsn, Timeline};
+use howdah_core::{Position, Timeline};
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::install::Install;
 use howdah_postgres::layout::entries;
@@ -16,15 +17,15 @@ use howdah_postgres::settings::quote;
 use howdah_postgres::tool::Tool;
 use jiff::Timestamp;
 
-use crate::branches::Branch;
-use crate::choice::{self, Offer, Planner};
+use crate::choice::{Offer, Opened, Planner};
+use crate::contents::Logged;
 use crate::forecast::Forecast;
 use crate::pgbackrest::PgBackRest;
 use crate::plan::{Plan, Request};
 use crate::progress::Meter;
-use crate::recovery::{Room, Route, Site, Until, wal_sizes};
+use crate::recovery::{Room, Site, Until, wal_sizes};
 use crate::worker::store;
-use crate::{BackupError, Engine, Result, create_dir, free_bytes};
+use crate::{BackupError, Engine, Result, Scope, create_dir, free_bytes};
 
 pub const PORT: u16 = 5432;
 /// The path of a socket has at most 107 bytes.
@@ -67,9 +68,8 @@ pub async fn restore(
     (root, sockets): (&Path, &Path),
 ) -> Result<Option<Timestamp>> {
     let mut room = Room::Private(root.to_owned());
-    let route = Route { backup: &plan.backup, path: &plan.path, archived_until: plan.reach.end };
     let (for_log, timeline) = (plan.for_log(), Timeline(plan.path.timeline.0.saturating_add(1)));
-    let recovered = site.fill(&mut room, route, Until::Target(&for_log, timeline)).await;
+    let recovered = site.fill(&mut room, plan.route(), Until::Target(&for_log, timeline)).await;
     if recovered.is_err() {
         room.clear_after_failure().await;
     }
@@ -138,27 +138,31 @@ pub struct Sources {
     pub store: String,
     /// A bucket is read as it was at this time.
     pub as_of: Option<Timestamp>,
-    /// For each destination, the position up to which its archive is complete.
-    pub archived_until: BTreeMap<String, Lsn>,
-    pub own_history: Vec<Timeline>,
+    /// For each destination, the first segment that it has not received; 0 if it has no archive yet.
+    pub archived_until: BTreeMap<String, Position>,
+    pub log: Option<Logged>,
 }
 
 impl Sources {
-    async fn offer<'s>(&self, planner: &Planner<'_>, store: &'s BackupConfig) -> Result<Offer<'s>> {
+    async fn open(&self, data_dir: &Path, store: &BackupConfig) -> Opened {
         if self.as_of.is_some() && store.is_directory() {
-            return Err(BackupError(
+            return Opened::Nothing(
                 "--store-as-of applies only to a bucket with versions".to_owned(),
-            ));
+            );
         }
-        let engine = PgBackRest::of_member(&store.program, planner.data_dir, store.name)?
-            .at_time(self.as_of)
-            .await?;
-        let mut contents = engine.contents().await?;
-        contents.own_history.clone_from(&self.own_history);
-        let newest = Branch::newest(&engine, &contents).await?.path;
-        contents.catalog.archived_until =
-            self.archived_until.get(&store.destination).map(|lsn| newest.segment(*lsn));
-        planner.offer(store, engine, &contents).await
+        let next = self.archived_until.get(&store.destination);
+        if next.is_some_and(|next| next.lsn.0 == 0) {
+            return Opened::Nothing(BackupConflict::NoArchive.to_string());
+        }
+        let read = async {
+            let engine = PgBackRest::of_member(&store.program, data_dir, store.name)?;
+            let engine = engine.at_time(self.as_of).await?;
+            let mut contents = engine.contents(Scope::All).await?;
+            contents.log.clone_from(&self.log);
+            contents.catalog.archived_until = next.copied();
+            Ok((engine, contents))
+        };
+        read.await.into()
     }
 }
 
@@ -168,16 +172,8 @@ impl<'a> PrivateRestore<'a> {
         let install = install.map_err(|why| BackupError(why.to_string()))?;
         let (backup, data_dir) = (store::configured(config)?, &config.postgresql.data_dir);
         let planner = Planner { install: &install, data_dir, request, accept_gap: "--accept-gap" };
-        let stores = choice::named(backup, &sources.store)?;
-        let mut offers = choice::offers(&stores, |store| sources.offer(&planner, store)).await?;
-        let (has_failed_store, offer) = (offers.len() < stores.len(), offers.remove(0));
-        if let Some(present) = sources.own_history.iter().max().filter(|_| has_failed_store) {
-            planner.require_timeline(&offer, *present)?;
-        }
-        // No data is replaced, so the user who names a store gets what that store has.
-        if let Some(archived) = sources.archived_until.values().max().filter(|_| stores.len() > 1) {
-            planner.require_wal_until(&offer, *archived)?;
-        }
+        let offer =
+            planner.choose((backup, &sources.store), |store| sources.open(data_dir, store)).await?;
         Ok(Self { config, install, offer })
     }
 

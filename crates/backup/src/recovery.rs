@@ -46,8 +46,10 @@ pub struct Site<'a, E> {
 pub struct Route<'a> {
     pub backup: &'a Backup,
     pub path: &'a WalPath,
-    /// The end of the archive, as far as it is known.
+    /// The archive is known to have the WAL before this position.
     pub archived_until: Lsn,
+    /// The recovery ends before this segment at the latest.
+    pub damaged: Option<Lsn>,
 }
 
 /// Where a recovery ends.
@@ -66,19 +68,20 @@ pub(crate) struct Recovered {
 }
 
 impl<E: Engine> Site<'_, E> {
-    /// Restores the backup to the stage for new data, and recovers it up to the target. There, it begins `timeline`.
+    /// Restores the backup to the stage for new data, and recovers it up to the target. There, it begins `timeline`,
+    /// whose history file gets the `mark`.
     pub async fn restore(
         &self,
         plan: &RestorePlan,
         route: Route<'_>,
-        (timeline, mark): (Timeline, Option<Restored>),
+        (timeline, mark): (Timeline, impl FnOnce() -> Option<Restored>),
     ) -> Result<()> {
         self.staged(route, Until::Target(plan, timeline), |dir| {
             let name = history::file_name(timeline);
             let file = dir.join("pg_wal").join(&name);
             let Some(text) = files::read_if_there(&file)? else { return Ok(()) };
             let text = history::without_unreached(&name, &String::from_utf8_lossy(&text))?;
-            let text = text + &mark.map(Restored::comment).unwrap_or_default();
+            let text = text + &mark().map(Restored::comment).unwrap_or_default();
             Ok(files::write_atomic(&file, text.as_bytes(), 0o600)?)
         })
         .await

@@ -27,10 +27,7 @@ pub(crate) async fn fold<T: Send + 'static>(
     mut result: T,
     add: impl Fn(&mut T, Record) + Send + 'static,
 ) -> Result<T> {
-    let (dir, mut path) = (dir.to_owned(), path.clone());
-    // A later timeline can have its own version of the segment.
-    path.ancestors.retain(|it| it.timeline < segment.timeline);
-    path.timeline = segment.timeline;
+    let (dir, path) = (dir.to_owned(), path.clone());
     let read = move || {
         let scan = scan(dir, &path);
         if let Some(mut cursor) = scan.first_record(segment.lsn) {
@@ -90,7 +87,12 @@ pub async fn fetch_for_rewind(
                 Meaning::Checkpoint { redo } if record.start < fork.lsn => *last = Some(redo),
                 _ => {}
             };
-            redo = fold((&dir, path), (segment, major), None, last_redo).await?;
+            // A later timeline can have its own version of the segment.
+            let ancestors =
+                path.ancestors.iter().copied().filter(|it| it.timeline < segment.timeline);
+            let own =
+                WalPath { ancestors: ancestors.collect(), timeline: segment.timeline, ..*path };
+            redo = fold((&dir, &own), (segment, major), None, last_redo).await?;
         }
         if segment.lsn == Lsn(0) || redo.is_some_and(|redo| redo >= segment.lsn) {
             return Ok(());

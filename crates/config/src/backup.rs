@@ -13,7 +13,7 @@ use std::time::Duration;
 pub(crate) use calendar::read_cluster_wide;
 pub use calendar::{Calendar, Schedule};
 use howdah_core::cluster::backup::Target;
-use howdah_core::cluster::backup::stores::StoreName;
+use howdah_core::cluster::backup::stores::{Retention, StoreName};
 use howdah_core::cluster::settings::BackupSettings;
 use howdah_core::{MemberName, Settings};
 use jiff::Timestamp;
@@ -44,6 +44,8 @@ pub struct BackupConfig {
     own_calendar: Calendar,
     /// The keys of the calendar that `backup.second` sets itself.
     calendar_of_store: BackupSettings,
+    /// The keys of the calendar that this store's section does not leave to their defaults.
+    pub(crate) calendar_keys: Vec<&'static str>,
     /// Further options of pgBackRest. Some are secrets.
     pub options: BTreeMap<String, Secret>,
     pub prefers_standby: bool,
@@ -100,6 +102,16 @@ impl BackupConfig {
     pub fn calendar(&self, settings: &Settings) -> Calendar {
         self.own_calendar.overridden_by(&settings.backup).overridden_by(&self.calendar_of_store)
     }
+
+    /// See `Archive::retention_for`.
+    pub fn retention(&self, settings: &Settings) -> Retention {
+        let in_file = self.own_calendar.overridden_by(&self.calendar_of_store);
+        Retention {
+            period_s: self.calendar(settings).retention.as_secs(),
+            in_file_s: in_file.retention.as_secs(),
+            cluster_wide_s: calendar::retention_in(&settings.backup).map(|period| period.as_secs()),
+        }
+    }
 }
 
 pub(super) fn read(top: &Section<'_>) -> Option<BackupConfig> {
@@ -131,6 +143,7 @@ fn read_store(
         name: StoreName::First,
         second: None,
         calendar_of_store: BackupSettings::default(),
+        calendar_keys: calendar::keys_set(section),
         destination: format!(
             "{}{}",
             written.trim_end_matches('/'),

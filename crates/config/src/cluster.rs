@@ -2,6 +2,7 @@
 
 pub(crate) mod edit;
 mod risks;
+mod stored;
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ pub use edit::{Edit, Edited, edit, from_yaml, patch_for};
 use howdah_core::cluster::settings::PermanentSlot;
 use howdah_core::{ClusterState, Settings};
 use serde_json::{Value, json};
+pub use stored::{FromStore, for_store, from_store};
 
 use crate::secret::{NOT_SHOWN, is_private_parameter, shown_parameter, without_secrets};
 use crate::value::joined;

@@ -64,6 +64,7 @@ fn a_written_default_changes_nothing() {
         let Unset::Fixed(value) = key.unset else { continue };
         let mut config = read_all_sections(&[(keys::variable(key.path), value)]).unwrap();
         config.bootstrap.dcs_keys.clear();
+        config.backup.iter_mut().for_each(|backup| backup.calendar_keys.clear());
         assert_eq!(format!("{config:?}"), format!("{plain:?}"), "{}", key.path);
         assert_eq!(config.values.0, plain.values.0, "{}", key.path);
     }

@@ -17,6 +17,10 @@ pub enum Step {
     EpochEndRequested {
         epoch: Epoch,
     },
+    /// A failover has given up this much archived WAL.
+    ArchiveLeftBehind {
+        bytes: u64,
+    },
     RebuildStarted {
         member: MemberName,
     },

@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S13, W1 to W5, P1, P2, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13, W1 to W5, P1, P2, R1, R2, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -185,6 +185,12 @@ rules! {
     lease_needs_writes,
     /// A leader without standbys resigns only if they report that they cannot connect (W4).
     resigns_on_evidence,
+    /// Before an election accepts a loss, the candidate fetches what the archive has.
+    asks_archive,
+    /// The history in a store is compared with the log, and what the store has lost is sent again (R1).
+    store_matches_log,
+    /// A store that cannot provide a restore may still have commits that the other one lacks (R2).
+    all_stores_count,
 }
 
 /// The rules in force: all of them.

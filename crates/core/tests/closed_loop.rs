@@ -210,7 +210,9 @@ fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
 #[test]
 fn no_segment_is_released_that_no_store_has() {
     let Totals { situations, .. } = run_all(&Settings::default(), Sim::with_stores);
-    assert!(seeds().count() <= 100 || situations.contains_key("the store gets a gap"));
+    for situation in ["the store gets a gap", "it fetches archived WAL"] {
+        assert!(seeds().count() <= 100 || situations.contains_key(situation), "{situation}");
+    }
 }
 
 fn upgrades_lose_no_commit(settings: &Settings, prepare: fn(Sim) -> Sim) {

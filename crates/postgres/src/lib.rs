@@ -35,10 +35,10 @@ pub use blocking::spawn_blocking;
 pub use conf::{args, hba, judge, passfile, prepare, running, settings, sockets, trial};
 pub use data::{
     SideFile, adopt, clone, control, datadir, first_contents, identity, initdb, layout, lock,
-    modes, mounts, restored, rewind, signals, swap,
+    modes, mounts, restored, rewind, signals, stand_in, swap,
 };
 pub use server::server_log::log_tails;
 pub use server::{
     clients, local, pgbouncer, problems, procs, provision, roles, session, slots, statistics,
 };
-pub use wal::{history, saved_wal, walscan};
+pub use wal::{archived, history, saved_wal, walscan};

@@ -129,6 +129,11 @@ impl Tool {
         Self { stall_limit: Some(stall::Limit::Asleep(limit)), ..self }
     }
 
+    /// Ends the program if none of its processes runs for longer than the present value of `limit`.
+    pub fn with_hang_limit(self, limit: tokio::sync::watch::Receiver<Duration>) -> Self {
+        Self { stall_limit: Some(stall::Limit::Motionless(limit)), ..self }
+    }
+
     /// Sets the working directory.
     pub fn in_dir(mut self, dir: &Path) -> Self {
         self.dir = Some(dir.to_owned());
@@ -348,6 +353,18 @@ mod tests {
             tokio::join!(run("for _ in `seq 30`; do echo; sleep 0.1; done"), run("sleep 600"));
         assert_eq!(slow.unwrap().stdout.len(), 30);
         assert!(matches!(hanging, Err(ToolError::Stalled { .. })), "{hanging:?}");
+    }
+
+    #[tokio::test]
+    async fn the_hang_limit_spares_a_program_whose_child_works() {
+        let run = |script| {
+            let limit = tokio::sync::watch::channel(Duration::from_secs(2)).1;
+            Tool::at("sh".into()).arg("-c").arg(script).with_hang_limit(limit).run(|_| ())
+        };
+        let (hanging, working) =
+            tokio::join!(run("sleep 600; :"), run("(for i in $(seq 30); do sleep 0.1; done); :"));
+        assert!(matches!(hanging, Err(ToolError::Stalled { .. })), "{hanging:?}");
+        working.unwrap();
     }
 
     #[tokio::test]

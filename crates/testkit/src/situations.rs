@@ -235,6 +235,7 @@ fn back_up(it: &mut Situation, hours_ago: u64) {
         flushes_asked: 0,
         flushes_done: 0,
         recoverable_since: Some(it.ago(14 * 86_400_000)),
+        retention: None,
         backup_slot: at,
         drill_slot: WallTime(0),
     });

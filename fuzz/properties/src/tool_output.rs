@@ -16,6 +16,7 @@ pub fn tool_output(bytes: &[u8]) -> bool {
     assert!(messages::faults(&text).iter().all(|fault| !fault.contains('\n')));
     assert!(source_identity(&text).is_none_or(|it| text.contains(&it.to_string())));
     for line in text.lines() {
+        assert!(messages::bad_segment(line).is_none_or(|it| it.name.len() == 24));
         assert!(messages::percent(line).is_none_or(|it| (0.0..=100.0).contains(&it)));
         if let Some(one) = transaction(line) {
             accepted = true;

@@ -12,7 +12,8 @@ use howdah_tests::{Cluster, Options, check_speed, wait_for};
 use nix::sys::signal::Signal;
 
 use super::{
-    ROWS, SEGMENTS, cluster_with, files, insert, insert_in_segments, options, restore, sql, start,
+    ROWS, SEGMENTS, cluster_with, files, insert, insert_in_segments, options, query_private_server,
+    restore, sql, start,
 };
 use crate::ordinary::{refusal, superuser_gets};
 
@@ -116,6 +117,22 @@ async fn a_switchover_does_not_wait_for_a_hanging_archive() -> Result<()> {
 }
 
 #[tokio::test]
+async fn complete_segments_are_archived_while_postgresql_is_down() -> Result<()> {
+    let cluster = cluster_with("down", 1, &[]).await?;
+    let hold = Hold::new(&cluster, "archive-push")?;
+    insert_in_segments(&cluster, 1..=6).await?;
+    cluster.fence_via(0, "n1", true).await?;
+    drop(hold);
+    wait_for("the archive", || async {
+        let rows = query_private_server(&cluster, &["--latest"], ROWS)?;
+        ensure!(rows == "1 2 3 4 5 6", "it has {rows}");
+        Ok(())
+    })
+    .await?;
+    cluster.check_own_logs()
+}
+
+#[tokio::test]
 async fn a_segment_that_no_member_has_is_a_gap_after_which_a_backup_follows() -> Result<()> {
     let cluster = cluster_with("gap", 1, &[]).await?;
     let hold = Hold::new(&cluster, "archive-push")?;
@@ -147,7 +164,14 @@ async fn a_segment_of_another_writer_is_reported_and_a_missing_one_stops_a_resto
     cluster.wait_for_no_problem(0).await?;
 
     let of_row_3 = files(&backups::directory(&cluster), &format!("*/{next}-*"))?;
-    fs::remove_file(of_row_3.first().context("the segment is not archived")?)?;
+    let of_row_3 = of_row_3.first().context("the segment is not archived")?;
+    fs::remove_file(of_row_3)?;
+    // The leader checks the store after each task, and still has the segment.
+    cluster.howdah(&["backup", "expire"])?;
+    all_archived(&cluster).await?;
+
+    fs::remove_file(cluster.members[0].data.join("pg_wal").join(&next))?;
+    fs::remove_file(of_row_3)?;
     ensure!(refusal(&cluster, &["restore", "--yes", "--latest"])?.contains(&next));
     ensure!(refusal(&cluster, &["backup", "verify"])?.contains("has failed"));
     restore(&cluster, &["--latest", "--accept-gap"], "1 2").await?;
@@ -158,7 +182,11 @@ async fn a_segment_of_another_writer_is_reported_and_a_missing_one_stops_a_resto
 async fn without_howdah_a_recovery_to_the_latest_timeline_passes_unused_numbers() -> Result<()> {
     let cluster = cluster_with("numbers", 1, &[]).await?;
     // A restore that fails has reserved a number.
-    refusal(&cluster, &["restore", "--yes", "--to-name", "unknown"])?;
+    let bundles = files(&backups::directory(&cluster), "*/bundle/*")?;
+    let bundle = bundles.first().context("the backup has no files")?;
+    fs::rename(bundle, bundle.with_extension("away"))?;
+    refusal(&cluster, &["restore", "--yes", "--latest"])?;
+    fs::rename(bundle.with_extension("away"), bundle)?;
     cluster.settle().await?;
     insert(&cluster, 1).await?;
     ensure!(cluster.status().await?.timeline == 3);

@@ -88,6 +88,7 @@ async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_secon
     old.wait_for_problem(old.leader().await?, "howdah backup key").await?;
     let key = old.howdah(&["backup", "key"])?;
     old.wait_for_no_problem(old.leader().await?).await?;
+    old.howdah(&["edit-config", "--yes", "-p", "work_mem=77MB"])?;
     let writer = start_writer(&old, 100).await?;
     old.fail_leader().await?;
     wait_for_ack_after(&writer, Instant::now()).await?;
@@ -131,6 +132,9 @@ async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_secon
     )?;
     let paths = sql(&new, "SELECT pg_is_in_recovery(), current_setting('hba_file')").await?;
     ensure!(paths.starts_with(&format!("f|{}", new.members[leader].dir.display())), "{paths}");
+    ensure!(sql(&new, "SHOW work_mem").await? == "77MB", "the settings are not restored");
+    let stored = files(&backups::directory(&old), "*/howdah-settings.json")?;
+    ensure!(std::fs::read(stored.first().context("no settings")?)?.starts_with(b"Salted__"));
     backups::backed_up(&new).await?;
     old.passed();
     new.check_logs()

@@ -81,3 +81,26 @@ async fn a_store_at_another_address_gets_the_waiting_wal_in_parallel() -> Result
     ensure!(text.contains("invalid period"), "{text}");
     cluster.check_own_logs()
 }
+
+#[tokio::test]
+async fn a_damaged_segment_ends_the_recoverable_period_until_the_next_full_backup() -> Result<()> {
+    let cluster = cluster_with("segment", 1, &[]).await?;
+    insert_in_segments(&cluster, 1..=1).await?;
+    let name = sql(&cluster, "SELECT pg_walfile_name(pg_current_wal_lsn() + 1)").await?;
+    insert_in_segments(&cluster, 2..=3).await?;
+    cluster.howdah(&["restore", "--latest", "--dry-run"])?;
+    let file = files(&backups::directory(&cluster), &format!("*/{name}-*"))?
+        .pop()
+        .context("no segment")?;
+    fs::OpenOptions::new().write(true).open(file)?.set_len(100)?;
+    ensure!(refusal(&cluster, &["backup", "verify"])?.contains(&format!("{name} is damaged")));
+    ensure!(backups::list(&cluster)?["recoverable_since"].is_null());
+    ensure!(refusal(&cluster, &["restore", "--latest", "--dry-run"])?.contains("--accept-gap"));
+    ensure!(query_private_server(&cluster, &["--latest", "--accept-gap"], ROWS)? == "1");
+
+    cluster.howdah(&["backup", "run", "--full"])?;
+    cluster.howdah(&["backup", "verify"])?;
+    ensure!(backups::list(&cluster)?["recoverable_since"] == newest(&cluster, "ended")?);
+    cluster.wait_for_no_problem(0).await?;
+    cluster.check_logs()
+}

@@ -63,13 +63,12 @@ async fn an_idle_cluster_is_restored_to_a_recent_time_a_name_and_a_position() ->
         (&["--at", "2001-01-01 00:00Z"], "no suitable backup"),
         (&["--at", "2030-01-01 00:00"], "with an offset"),
         (&["--undo"], "never restored"),
-        // The recovery fails, and the cluster continues with its data.
-        (&["--to-name", "unknown"], "before configured recovery target"),
+        (&["--to-name", "unknown"], "no restore point with this name"),
     ] {
         let refused = refusal(&cluster, &[&["restore", "--yes"], args].concat())?;
         ensure!(refused.contains(text), "{args:?}: {refused}");
     }
-    cluster.settle().await?;
+    ensure!(cluster.status().await?.timeline == 1, "a refused restore has stopped the cluster");
     let first =
         backups::list(&cluster)?["backups"][0]["label"].as_str().unwrap_or_default().to_owned();
     restore(&cluster, &["--at", &now], "1 2").await?;

@@ -40,11 +40,14 @@ fn follows_leader(code: &Code) -> bool {
             | ArchiveGap
             | BackupMissing
             | SegmentMissing
+            | HistoryMissing
+            | HistoryDiffers
             | NoGoodBackup
             | VerificationFailed
             | RestoreDrillFailed
             | RestoreDrillSlow
             | BackupFailed
+            | ExpiryFailed
             | BackupOverdue
             | KeyNotExported
             | TokenExpires

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use howdah_backup::judgement::judge;
 use howdah_backup::worker::{choose_runner, store, why_standby_cannot_back_up};
-use howdah_backup::{BackupError, choice};
+use howdah_backup::{BackupError, Scope, choice};
 use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{self, BackupCommand, BackupConflict, Done, Task};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::BackupFacts;
-use howdah_core::{ClusterState, Epoch, MemberName, Rejection, level};
+use howdah_core::{ClusterState, Epoch, MemberName, Rejection, WallTime, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::{
@@ -50,7 +51,7 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
     let of_second =
         async { Some(Box::new(list_store(node, first.second.as_ref()?, tasks_only).await)) };
     let (response, second) = tokio::join!(list_store(node, first, tasks_only), of_second);
-    let backups = &state.backups;
+    let (backups, chain) = (&state.backups, state.timelines.chain());
     let tasks = backups.results.iter().map(|ended| with_store(ended.into(), &ended.run, &state));
     let running = backups
         .running
@@ -60,7 +61,9 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
     Ok(BackupsResponse {
         tasks: tasks.chain(running).collect(),
         previous_data_on: with_previous_data.map(|(name, _)| name.0).collect(),
-        timelines: store::own_history(&state).into_iter().map(|timeline| timeline.0).collect(),
+        timelines: chain.iter().map(|(timeline, _)| timeline.0).collect(),
+        timeline_end_lsns: chain.iter().filter_map(|(_, end)| Some(end.as_ref()?.0)).collect(),
+        archived_anywhere_lsn: state.archived_anywhere().unwrap_or_default().lsn.0,
         second,
         ..response
     })
@@ -93,15 +96,25 @@ async fn list_store(node: &NodeHandle, backup: &BackupConfig, tasks_only: bool) 
     };
     let Some((archive, path)) = store::archive(backup, &state) else { return response };
     (response.archived_lsn, response.archived_at_ms) = (archive.next.lsn.0, archive.archived_at.0);
+    response.archived_timeline = archive.next.timeline.0;
     response.waiting_segments = node.with_view(|view| view.segments_waiting_for(&archive));
     response.recoverable_since_ms = archive.recoverable_since.unwrap_or_default().0;
     if tasks_only {
         return response;
     }
-    match async { store::contents(node, backup, &store::engine(node, backup, 0)?).await }.await {
-        Ok(contents) => {
-            response.recoverable_since_ms =
-                contents.catalog.recoverable_since(&path).unwrap_or_default().0;
+    let read = async {
+        let engine = store::engine(node, backup, 0)?;
+        let contents = store::contents(node, backup, &engine, Scope::Quick).await?;
+        Ok((judge(&engine, &contents, (&state, &path)).await?.recoverable_since, contents))
+    };
+    match Box::pin(read).await {
+        Ok((since, contents)) => {
+            // The last complete listing has also seen the older WAL.
+            let checked = archive.recoverable_since.filter(|_| contents.is_partial);
+            let since = since
+                .filter(|_| checked != Some(WallTime(0)))
+                .map(|since| since.max(checked.unwrap_or(since)));
+            response.recoverable_since_ms = since.unwrap_or_default().0;
             response.backups = listed(&contents.catalog, &path, &state);
         }
         Err(BackupError(why)) => response.store_error = why,

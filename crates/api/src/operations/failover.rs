@@ -51,6 +51,7 @@ impl Perform for FailoverRequest {
         if let Some(to) = candidate.clone().filter(|_| run.node.state().is_standby_cluster()) {
             return super::standby_cluster::change_leader(run, to).await;
         }
+        let archived = run.node.state().archived_anywhere();
         run.apply(Failover {
             epoch,
             candidate: candidate.clone(),
@@ -62,7 +63,11 @@ impl Perform for FailoverRequest {
         run.step(Step::EpochEndRequested { epoch });
         // A leader that is unreachable cannot release its lease.
         let delay = run.node.state().settings.failover_delay.duration();
-        leader_change::follow(run, epoch, candidate, run.node.timings().failover_result + delay)
-            .await
+        let limit = run.node.timings().failover_result + delay;
+        let done = leader_change::follow(run, epoch, candidate, limit).await?;
+        if let Some(bytes) = archived.and_then(|next| run.node.state().bytes_left_behind(next)) {
+            run.step(Step::ArchiveLeftBehind { bytes });
+        }
+        Ok(done)
     }
 }

@@ -47,7 +47,9 @@ pub(super) async fn answer(
         Some(Action::Undo(true)) => (Target::Latest, true),
         Some(Action::ArchiveNow(true)) => {
             let failed = || refused("the leader has not archived its WAL; see `howdah doctor`");
-            return flush(node).await.0.then(RestoreResponse::default).ok_or_else(failed);
+            let (is_flushed, Lsn(archived_lsn)) = flush(node).await;
+            let response = RestoreResponse { archived_lsn, ..RestoreResponse::default() };
+            return is_flushed.then_some(response).ok_or_else(failed);
         }
         Some(Action::Cancel(true)) if !request.dry_run => {
             return backups::run(node, caller, Cancel).await.map(|_| RestoreResponse::default());
@@ -59,7 +61,7 @@ pub(super) async fn answer(
             let with_data = facts.into_iter().find(|(_, facts)| facts.has_previous_data);
             let runner = with_data.map_or_else(|| node.me.clone(), |(name, _)| name);
             let task = begin(Task::Discard, runner, destination).await?;
-            return Ok(RestoreResponse { plan: None, task: Some(task) });
+            return Ok(RestoreResponse { task: Some(task), ..RestoreResponse::default() });
         }
         _ => {
             let text = "the request contains no valid target; a name has 1 to 63 bytes";
@@ -76,7 +78,7 @@ pub(super) async fn answer(
     let store = if state.backups.has_two_stores() { preview.offer.store.name.as_str() } else { "" };
     let plan = Some(shown(&preview, store));
     if request.dry_run {
-        return Ok(RestoreResponse { plan, task: None });
+        return Ok(RestoreResponse { plan, ..RestoreResponse::default() });
     }
     if preview.runner_facts.free_bytes < preview.offer.plan.backup.bytes {
         let runner = preview.runner;
@@ -90,7 +92,7 @@ pub(super) async fn answer(
         preview.offer.store.destination.clone(),
     )
     .await?;
-    Ok(RestoreResponse { plan, task: Some(task) })
+    Ok(RestoreResponse { plan, task: Some(task), ..RestoreResponse::default() })
 }
 
 fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use howdah_core::cluster::backup::catalog::{Backup, Flaw};
+use howdah_core::cluster::backup::catalog::{Backup, Flaw, Segments};
 use howdah_core::{Lsn, Position, Timeline, WallTime};
-use howdah_postgres::history::timeline_of;
 use howdah_postgres::saved_wal::segment_of;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -22,17 +21,30 @@ const DEFAULT_SEGMENT_SIZE: u64 = 16 << 20;
 /// The keys of annotations. With the second, the errors of a backup concern only files that have no pages.
 pub(super) const FAILED_VERIFICATION: &str = "failed-verification";
 pub(super) const PAGES_ARE_INTACT: &str = "pages-are-intact";
+/// The keys of annotations that list segments of the whole archive.
+pub(super) const DAMAGED_WAL: &str = "damaged-wal";
+pub(super) const MISSING_WAL: &str = "missing-wal";
 
 #[derive(Deserialize)]
 pub(super) struct Stanza {
     archive: Vec<Archive>,
     backup: Vec<Set>,
+    #[serde(default)]
+    db: Vec<Database>,
     repo: Vec<Repo>,
+}
+
+#[derive(Deserialize)]
+struct Database {
+    #[serde(rename = "system-id")]
+    system_identifier: u64,
 }
 
 #[derive(Deserialize)]
 struct Archive {
     id: String,
+    /// The name of the last segment.
+    max: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -68,6 +80,9 @@ struct Set {
     reference: Option<Vec<String>>,
     /// It has pages with an invalid checksum.
     error: Option<bool>,
+    /// The files with such pages, if the backup was named.
+    #[serde(default, rename = "error-list")]
+    error_list: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -109,10 +124,10 @@ pub(super) fn stanza(json: &str) -> Result<Stanza> {
 }
 
 impl Set {
-    fn backup(&self, stored: &BTreeSet<&str>) -> Option<Backup> {
+    fn backup(&self, stored: &BTreeSet<String>) -> Option<Backup> {
         let mut needed = self.reference.iter().flatten().chain([&self.label]);
         let flaws = [
-            (Flaw::Missing, !needed.all(|label| stored.contains(label.as_str()))),
+            (Flaw::Missing, !needed.all(|label| stored.contains(label))),
             (
                 Flaw::DamagedPages,
                 self.error == Some(true) && !self.annotation.contains_key(PAGES_ARE_INTACT),
@@ -160,29 +175,78 @@ impl Stanza {
         links.map(|link| Tablespace { oid: link.oid, location: link.destination }).collect()
     }
 
-    pub(super) fn segment_size(&self) -> u64 {
+    pub(super) fn labels(&self) -> impl Iterator<Item = &str> {
+        self.backup.iter().map(|set| set.label.as_str())
+    }
+
+    pub(super) fn last_segment(&self) -> Option<&str> {
+        self.archive.last()?.max.as_deref()
+    }
+
+    pub(super) fn has_annotation(&self, label: &str, key: &str) -> bool {
+        self.backup.iter().any(|set| set.label == label && set.annotation.contains_key(key))
+    }
+
+    pub(super) fn has_page_errors(&self, label: &str) -> bool {
+        self.backup.iter().any(|set| set.label == label && set.error == Some(true))
+    }
+
+    pub(super) fn files_with_errors(self) -> Vec<String> {
+        self.backup.into_iter().flat_map(|set| set.error_list).collect()
+    }
+
+    /// The names in the annotations with this key.
+    pub(super) fn segments_in(&self, key: &str) -> BTreeSet<String> {
+        let lists = self.backup.iter().filter_map(|set| set.annotation.get(key));
+        lists.flat_map(|list| list.split(',')).map(str::to_owned).collect()
+    }
+
+    /// What is known without a listing.
+    pub(super) fn contents(&self) -> Contents {
+        let mut contents = Contents {
+            major: self.archive_id().split('-').next().and_then(|it| it.parse().ok()),
+            system_identifier: self.db.last().map_or(0, |db| db.system_identifier),
+            segment_size: self.segment_size(),
+            ..Contents::default()
+        };
+        let damaged = self.segments_in(DAMAGED_WAL);
+        let damaged = damaged.iter().filter_map(|name| segment_named(name, contents.segment_size));
+        contents.catalog.damaged = damaged.collect();
+        contents
+    }
+
+    fn segment_size(&self) -> u64 {
         let sizes = self.backup.iter().filter_map(Set::segment_size);
         sizes.max_by_key(|size| *size != DEFAULT_SEGMENT_SIZE).unwrap_or(DEFAULT_SEGMENT_SIZE)
     }
 
     /// `stored` are the names in the directory of the backups.
-    pub(super) fn backups(&self, stored: &BTreeSet<&str>) -> Result<Vec<Backup>> {
+    pub(super) fn backups(&self, stored: &BTreeSet<String>) -> Result<Vec<Backup>> {
         let backup = |set: &Set| set.backup(stored).ok_or_else(|| unexpected(&set.label));
         self.backup.iter().map(backup).collect()
     }
 }
 
-/// Adds a line of the listing of the archive's directory.
-pub(super) fn add_file(contents: &mut Contents, path: &str) {
-    let Some((_, file)) = path.split_once('/') else {
-        return contents.history_files.extend(timeline_of(path));
-    };
-    let size = contents.segment_size;
+fn segment_named(name: &str, segment_size: u64) -> Option<Position> {
+    let (timeline, number) = segment_of(name, segment_size)?;
+    Some(Position { timeline, lsn: Lsn(number * segment_size) })
+}
+
+/// Adds a line of a listing, if it is a segment.
+pub(super) fn add_segment(segments: &mut Segments, path: &str, segment_size: u64) {
+    let file = path.rsplit('/').next().unwrap_or(path);
     // A checksum follows the name, and `.tmp` ends that of an unfinished file.
     let name = file.split_once('-').filter(|_| !file.ends_with(".tmp"));
-    if let Some((timeline, number)) = name.and_then(|(name, _)| segment_of(name, size)) {
-        contents.catalog.segments.insert(Position { timeline, lsn: Lsn(number * size) }, size);
+    if let Some(segment) = name.and_then(|(name, _)| segment_named(name, segment_size)) {
+        segments.insert(segment, segment_size);
     }
+}
+
+/// The time of the newest file in a listing in JSON.
+pub(super) fn last_change(json: &str) -> Option<WallTime> {
+    let files: BTreeMap<String, serde_json::Value> = serde_json::from_str(json).ok()?;
+    let seconds = files.values().filter_map(|file| file["time"].as_u64()).max()?;
+    Some(WallTime(seconds.saturating_mul(1000)))
 }
 
 /// The value of `TZ` for a backup. A label is a local time, and pgBackRest refuses one that is earlier than the last.
@@ -232,10 +296,9 @@ mod tests {
             "0000000100000000/000000010000000000000002.partial-ab.zst",
             "0000000100000000/000000010000000000000002.00000028.backup",
         ] {
-            add_file(&mut contents, path);
+            add_segment(&mut contents.catalog.segments, path, 16 << 20);
         }
         let path = WalPath { ancestors: Vec::new(), timeline: Timeline(1), segment_size: 16 << 20 };
         assert_eq!(contents.catalog.reach(&path, Lsn(16 << 20)).end, Lsn(32 << 20));
-        assert_eq!(contents.history_files, [Timeline(2)].into());
     }
 }

@@ -30,7 +30,13 @@ impl Messages {
 
 /// The innermost error in pgBackRest's output, in one line.
 pub fn cause(output: &str) -> String {
-    let (before, error) = output.rsplit_once("ERROR: ").unwrap_or(("", output));
+    let (mut before, mut error) = output.rsplit_once("ERROR: ").unwrap_or(("", output));
+    // `expire` logs the cause, and ends with the number of errors.
+    if let Some(earlier) =
+        before.rsplit_once("ERROR: ").filter(|_| error.contains("command encountered"))
+    {
+        (before, error) = earlier;
+    }
     // `archive-get` logs the cause as a warning.
     let is_summary = error.trim_end().ends_with("unable to find a valid repository");
     let error = before.rsplit_once("WARN: ").filter(|_| is_summary).map_or(error, |(_, it)| it);
@@ -75,6 +81,9 @@ fn http_error(text: &str) -> String {
     let hint = match status.get(..3) {
         Some("401" | "403") => "; check the credentials and their permissions",
         Some("404") => "; check backup.destination_path, and create the bucket",
+        Some("400") if body.contains("Content-MD5") => {
+            "; a locked bucket needs pgBackRest 2.55.1 or later"
+        }
         Some("301" | "307" | "400") => "; check backup.region, endpoint_url and uri_style",
         _ => "",
     };
@@ -93,9 +102,47 @@ pub fn damaged_file(line: &str) -> Option<&str> {
         return Some(rest.split_once(" found in file ")?.1);
     }
     let file = line.strip_prefix("WARN: page misalignment in file ")?.rsplit_once(": ")?.0;
-    let name = file.rsplit('/').next()?.split('.').next()?;
+    is_relation(file).then_some(file)
+}
+
+pub fn is_relation(file: &str) -> bool {
+    let name = file.rsplit('/').next().and_then(|name| name.split('.').next()).unwrap_or(file);
     let fork = name.trim_start_matches(|c: char| c.is_ascii_digit());
-    (fork != name && ["", "_fsm", "_vm", "_init"].contains(&fork)).then_some(file)
+    fork != name && ["", "_fsm", "_vm", "_init"].contains(&fork)
+}
+
+/// A segment of which `verify` complains.
+#[derive(Debug, PartialEq, Eq)]
+pub struct BadSegment {
+    pub name: String,
+    /// Otherwise, the store may only have failed for a moment.
+    pub is_damaged: bool,
+}
+
+impl std::fmt::Display for BadSegment {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let what = if self.is_damaged { "is damaged" } else { "cannot be read" };
+        write!(f, "the segment {} {what}", self.name)
+    }
+}
+
+/// Reads a line such as `INFO: invalid checksum '15-1/0000000100000000/000000010000000000000005-9f.zst'`.
+pub fn bad_segment(line: &str) -> Option<BadSegment> {
+    let (kind, rest) = line.split_once("INFO: invalid ")?.1.split_once(' ')?;
+    let (path, error) = rest.split_once(": ").unwrap_or((rest, ""));
+    let (name, _) = path.rsplit('/').next()?.split_once('-')?;
+    let is_segment = name.len() == 24 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    // These are the codes of `FormatError` and `CryptoError`.
+    let is_damaged = kind != "result" || error.starts_with("[29]") || error.starts_with("[95]");
+    is_segment.then(|| BadSegment { name: name.to_owned(), is_damaged })
+}
+
+/// What the report of `verify` says about a backup that is not valid.
+pub fn fault_of_backup(report: &str, label: &str) -> String {
+    let own = faults(report).into_iter().find(|fault| fault.contains(&format!("{label},")));
+    own.unwrap_or_else(|| {
+        format!("the backup {label} has no files, no list of them, or damaged WAL")
+    })
 }
 
 pub fn is_valid(report: &str, label: &str) -> bool {
@@ -147,6 +194,10 @@ mod tests {
                 "FileOpenError: Permission denied",
             ),
             (
+                "ERROR: [061]: repo1: unable to remove 'a'\nERROR: [104]: expire command encountered 1 error(s)".to_owned(),
+                "repo1: unable to remove 'a'",
+            ),
+            (
                 "ERROR: [064]: No space left\n[RETRY DETAIL OMITTED]".to_owned(),
                 "No space left",
             ),
@@ -175,6 +226,24 @@ mod tests {
                 "WARN: page misalignment in file /d/base/1/{name}: file size 1 is not divisible"
             );
             assert_eq!(damaged_file(&line).is_some(), is_damaged, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_segment_is_damaged_only_if_its_contents_were_read() {
+        let (name, dir) = ("000000010000000000000005", "15-1/0000000100000000");
+        for (line, is_damaged) in [
+            (format!("INFO: invalid checksum '{dir}/{name}-9f.zst'"), Some(true)),
+            (format!("INFO: invalid result {dir}/{name}-9f.zst: [29] unexpected eof"), Some(true)),
+            (
+                format!("INFO: invalid result {dir}/{name}-9f.zst: [39] HTTP request failed"),
+                Some(false),
+            ),
+            ("INFO: invalid checksum '20300501-020812F/bundle/1'".to_owned(), None),
+        ] {
+            let expected =
+                is_damaged.map(|is_damaged| BadSegment { name: name.to_owned(), is_damaged });
+            assert_eq!(bad_segment(&line), expected, "{line}");
         }
     }
 

@@ -12,6 +12,7 @@ use crate::{BackupError, Result};
 const READS_VERSIONS: [u32; 3] = [2, 59, 2];
 /// No version is dated this far ahead, even if the store's clock is wrong.
 const CLOCK_MARGIN: Duration = Duration::from_secs(7 * 24 * 3600);
+const PROBE: &str = "howdah-probe";
 
 impl PgBackRest {
     /// Passes on each name that `repo-ls` finds with these arguments.
@@ -65,15 +66,11 @@ impl PgBackRest {
         Ok(Self { as_of, ..self })
     }
 
-    /// Whether a file that is written to this store appears in the other one. Two mounts or host names can lead to one place.
-    pub async fn is_same_place_as(&self, other: &Self) -> Result<bool> {
-        let name = format!("howdah-probe-{}", Timestamp::now().as_nanosecond());
-        let on_file = |command: &str| self.tool().arg(command).arg(&name).with_stall_limit(ANSWER);
-        self.output(on_file("repo-put").arg("--raw")).await?;
-        let listed = other.names(&[], ANSWER).await;
-        if let Err(why) = self.output(on_file("repo-rm")).await {
-            tracing::warn!(%why, name, "cannot remove an empty file from the store");
-        }
-        Ok(listed?.contains(&name))
+    /// Whether a file that is written to the `other` store appears in this one. Two mounts or host names can lead to one place.
+    /// The other store must have the archive.
+    pub async fn is_same_place_as(&self, other: Self) -> Result<bool> {
+        let text = format!("{}\n", Timestamp::now().as_nanosecond());
+        other.with_stall_limit(ANSWER).write_file(PROBE, &text).await?;
+        Ok(self.read_file(PROBE).await.is_ok_and(|found| found == Some(text)))
     }
 }

@@ -140,16 +140,19 @@ impl<'a, E: Engine> Feed<'a, E> {
     async fn supply(&self, room: &mut Room, ready: mpsc::Sender<Position>) -> Result<()> {
         let (path, start) = (self.route.path, self.route.backup.start);
         let fetch = |segment| self.fetch(self.name(segment), &self.spool);
-        let mut fetched = futures::stream::iter(path.segments_from(start))
-            .map(fetch)
-            .buffered(self.site.jobs as usize);
+        let damaged = self.route.damaged;
+        let intact = path.segments_from(start).take_while(move |it| Some(it.lsn) != damaged);
+        let mut fetched =
+            futures::stream::iter(intact).map(fetch).buffered(self.site.jobs as usize);
         let (mut cursor, mut next, mut fetched_until) =
             (RecordCursor::new(start), path.segment(start), path.segment(start));
         loop {
             let found = fetched.next().await.unwrap_or(Ok(false));
             // PostgreSQL reads ahead, so a segment that fails may be after the target.
             let mut has_ended = !found.as_ref().is_ok_and(|it| *it);
-            *self.failure.lock() = found.err().map(|why| why.0);
+            let is_lost = has_ended && fetched_until.lsn < self.route.archived_until;
+            let lost = || format!("the archive lacks the segment {}", self.name(fetched_until));
+            *self.failure.lock() = found.err().map(|why| why.0).or_else(|| is_lost.then(lost));
             let mut until = fetched_until.lsn;
             if !has_ended {
                 fetched_until = path.after(fetched_until);

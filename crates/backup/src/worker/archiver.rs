@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::segments::Histories;
 use super::{TICK, Worker};
-use crate::{BackupError, Engine, Result};
+use crate::{BackupError, Engine, Result, file_name};
 
 /// A step that takes longer is reported.
 const SLOW: Duration = Duration::from_secs(10);
@@ -24,17 +24,24 @@ const LAST_ATTEMPTS: u32 = 3;
 /// When one store has the last segments, clients wait at most this long for the other one.
 const OTHER_STORE_LIMIT: Duration = Duration::from_secs(2);
 
+enum Work {
+    Open,
+    /// This member's WAL ends at the position.
+    Push(Box<Archive>, WalPath, Lsn),
+}
+
 impl Worker {
-    pub(super) async fn archive(&self, epoch: Epoch) {
+    /// `epoch` is the one in which this member is the primary. Without it, the member only stores the segments that it has.
+    pub(super) async fn archive(&self, epoch: Option<Epoch>) {
         let (mut histories, mut pause) = (None, TICK);
         loop {
-            let work = self.node.until(|view| self.due(view)).await;
+            let work = self.node.until(|view| self.due(view, epoch.is_some())).await;
             let step = async {
                 match work {
-                    Some((archive, path)) => {
-                        self.archive_next(epoch, (&archive, &path), &mut histories).await
+                    Work::Open => self.open(epoch.unwrap_or_default()).await,
+                    Work::Push(archive, path, end) => {
+                        self.archive_next(epoch, (&archive, &path, end), &mut histories).await
                     }
-                    None => self.open(epoch).await,
                 }
             };
             let result = tokio::select! {
@@ -48,7 +55,7 @@ impl Worker {
             };
             tracing::debug!(%why, "cannot archive");
             // The member with the store, for example, may have just started.
-            if pause > TICK {
+            if pause > TICK || epoch.is_none() {
                 self.publish_store(|facts| facts.archive_error = Some(why.0.clone()));
                 self.report_failure(why.0);
             }
@@ -92,15 +99,17 @@ impl Worker {
         Ok(())
     }
 
-    /// `Some(None)` if the archive must be opened first.
-    #[allow(clippy::option_option)]
-    fn due(&self, view: &ClusterView<'_>) -> Option<Option<(Archive, WalPath)>> {
+    fn due(&self, view: &ClusterView<'_>, is_primary: bool) -> Option<Work> {
         let Some((archive, path)) = self.archive_of(view.state) else {
-            return self.may_open(view).then_some(None);
+            return (is_primary && self.may_open(view)).then_some(Work::Open);
         };
+        let end = view.own.position;
+        let is_of_cluster = || view.recent_peer(view.me).is_some_and(|own| own.facts.offers_wal);
+        let is_usable = is_primary || path.contains(end) && is_of_cluster();
         let has_moved = path.resume(&view.state.timelines, archive.next) != archive.next;
-        let is_complete = path.after(archive.next).lsn <= view.own.position.lsn;
-        (has_moved || is_complete).then_some(Some((archive, path)))
+        let is_complete = path.after(archive.next).lsn <= end.lsn;
+        (is_usable && (has_moved || is_complete))
+            .then(|| Work::Push(Box::new(archive), path, end.lsn))
     }
 
     async fn report_if_slow(&self) -> Result<()> {
@@ -128,8 +137,8 @@ impl Worker {
 
     fn report_failure(&self, cause: String) {
         let waiting = self.node.with_view(|view| {
-            self.own_archive(view.state)
-                .map_or(view.waiting_segments(), |archive| view.segments_waiting_for(archive))
+            let archive = self.own_archive(view.state).or(view.state.backups.foremost());
+            archive.map_or(0, |archive| archive.segments_until(view.own.position.lsn))
         });
         self.report(
             Detector::NotArchiving,
@@ -139,10 +148,11 @@ impl Worker {
 
     async fn archive_next(
         &self,
-        epoch: Epoch,
-        (archive, path): (&Archive, &WalPath),
+        as_primary: Option<Epoch>,
+        (archive, path, end): (&Archive, &WalPath, Lsn),
         histories: &mut Histories,
     ) -> Result<()> {
+        let epoch = as_primary.unwrap_or_else(|| self.node.state().epoch());
         let (seen, resumed) =
             (archive.next, path.resume(&self.node.state().timelines, archive.next));
         if resumed != seen {
@@ -150,11 +160,15 @@ impl Worker {
         }
         self.push_histories((archive, path), seen.timeline, histories).await?;
         if self.file_of(seen, path).await?.is_none() && !self.can_catch_up(seen, path).await? {
+            if as_primary.is_none() {
+                let name = file_name(seen, path.segment_size);
+                return Err(BackupError(format!("{} lacks the segment {name}", self.node.me)));
+            }
             let result = self.delegate(epoch, seen, path).await;
             self.publish_store(|facts| facts.delegated = None);
             return result;
         }
-        self.push_segments(epoch, seen, path, self.node.statuses.own().position.lsn).await
+        self.push_segments(epoch, seen, path, end).await
     }
 
     /// Whether the other store provides this segment. Fails if the own store does not answer, because such a store must
@@ -176,6 +190,7 @@ impl Worker {
         path: &WalPath,
         end: Lsn,
     ) -> Result<()> {
+        let _alone = self.pushing.lock().await;
         let is_due = |it: &Position| it.timeline == first.timeline && path.after(*it).lsn <= end;
         let push = |segment: Position| async move {
             let Some(file) = self.outgoing(segment, path).await? else { return Ok(None) };

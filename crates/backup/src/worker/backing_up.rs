@@ -43,7 +43,7 @@ impl Worker {
     ) -> Result<Done> {
         let gap = self.own_archive(&self.node.state()).and_then(|it| it.gap);
         let damaged = tokio::select! {
-            result = self.copy_files(engine, full, meter) => result?,
+            result = self.copy_intact_files(engine, full, meter) => result?,
             why = self.node.until(|view| why_futile(view, run, gap)) => return Err(BackupError(why)),
             why = self.until_replay_stalls(meter) => return Err(why),
             never = self.request_restartpoints(meter) => match never {},
@@ -59,6 +59,28 @@ impl Worker {
             )));
         }
         Ok(Done::BackedUp { label: newest.label, stored_bytes: newest.stored_bytes })
+    }
+
+    /// A resumed backup keeps the files of an interrupted one, which may be the damaged ones of another member. The backup is
+    /// then taken again.
+    async fn copy_intact_files(
+        &self,
+        engine: &impl Engine,
+        full: bool,
+        meter: &Meter<'_>,
+    ) -> Result<Vec<String>> {
+        let damaged = self.copy_files(engine, full, meter).await?;
+        let newest = engine.backups().await?.pop();
+        let Some(newest) =
+            newest.filter(|it| damaged.is_empty() && it.flaw == Some(Flaw::DamagedPages))
+        else {
+            return Ok(damaged);
+        };
+        tracing::warn!(
+            backup = newest.label,
+            "the backup has kept damaged pages of an interrupted one; taking another one"
+        );
+        self.copy_files(engine, true, meter).await
     }
 
     async fn copy_files(

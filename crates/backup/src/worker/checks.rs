@@ -2,45 +2,37 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw};
+use howdah_core::Epoch;
+use howdah_core::cluster::backup::catalog::{Backup, Flaw};
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{BackupCommand, BackupProblem};
-use howdah_core::level::V0_5_0;
+use howdah_core::level::{V0_5_0, V0_6_0};
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use tokio::time::{Instant, timeout};
 
 use super::{Worker, own_epoch, propose, store};
-use crate::{Engine, Result, file_name};
+use crate::judgement::{Judgement, judge};
+use crate::{Contents, Engine, Result, Scope};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(5);
 /// A listing is repeated after this many times its duration. An object store charges for each request.
 const LISTING_PAUSE: u32 = 200;
 
-/// What would prevent a restore of the present state.
-fn unrecoverable(catalog: &Catalog, path: &WalPath) -> Option<BackupProblem> {
-    if let Some(missing) = catalog.backups.iter().rfind(|it| it.flaw == Some(Flaw::Missing)) {
-        return Some(BackupProblem::BackupMissing(missing.label.clone()));
-    }
-    let Some(newest) = catalog.good(path).next() else { return Some(BackupProblem::NoGoodBackup) };
-    let gap = catalog.reach(path, newest.start).gap?;
-    Some(BackupProblem::SegmentMissing(file_name(gap, path.segment_size)))
-}
-
 impl Worker {
-    /// Waits for this long, or until a task has ended, which can change the store.
-    async fn pause(&self, length: Duration, ended_before: u64) {
-        let has_ended = |view: &ClusterView<'_>| (ended_tasks(view) != ended_before).then_some(());
-        let _ = timeout(length, self.node.until(has_ended)).await;
+    /// Waits for this long, or until `count` has changed.
+    async fn pause(&self, length: Duration, (count, before): (fn(&ClusterView<'_>) -> u64, u64)) {
+        let _ =
+            timeout(length, self.node.until(|view| (count(view) != before).then_some(()))).await;
     }
 
     pub(super) async fn probe_store(&self) {
         let mut has_failed = false;
         loop {
             let is_open =
-                |view: &ClusterView<'_>| self.archive_of(view.state).map(|_| ended_tasks(view));
-            let ended = self.node.until(is_open).await;
+                |view: &ClusterView<'_>| self.archive_of(view.state).map(|_| occasions(view));
+            let seen = self.node.until(is_open).await;
             let backups = self.read_backups().await;
             self.publish_store(|facts| facts.can_use_store = backups.is_ok());
             if let Ok(backups) = &backups {
@@ -52,7 +44,7 @@ impl Worker {
             let failure = backups.err().filter(|_| is_reported);
             let problem = failure.map(|why| BackupProblem::StoreUnusable(Diagnostic(why.0)));
             self.report(Detector::BackupStore, problem);
-            self.pause(if has_failed { RETRY } else { INTERVAL }, ended).await;
+            self.pause(if has_failed { RETRY } else { INTERVAL }, (occasions, seen)).await;
         }
     }
 
@@ -61,7 +53,12 @@ impl Worker {
         let Some(epoch) = self.node.with_view(own_epoch) else {
             return self.engine()?.backups().await;
         };
-        let (outline, state) = (self.engine()?.outline().await?, self.node.state());
+        let outline =
+            store::contents(&self.node, &self.config, &self.engine()?, Scope::Outline).await?;
+        if let Err(why) = self.resend_histories(&outline).await {
+            tracing::debug!(%why, "cannot store a history file again");
+        }
+        let state = self.node.state();
         let is_foreign = |timeline: &_| {
             Some(*timeline) > state.timelines.newest() && !state.timelines.is_known(*timeline)
         };
@@ -86,37 +83,85 @@ impl Worker {
             .then_some(BackupProblem::DamagedPages { member, label })
     }
 
-    pub(super) async fn check_recoverability(&self) {
+    pub(super) async fn check_recoverability(&self, epoch: Epoch) {
         loop {
             // Until the next full backup, other problems say why there is none.
             let is_due = |view: &ClusterView<'_>| {
-                let (archive, path) = self.archive_of(view.state)?;
+                let archive = self.own_archive(view.state)?;
                 if archive.needs_backup {
                     self.report(Detector::Recoverability, None);
                 }
                 let is_idle = !archive.needs_backup && view.state.backups.running.is_none();
-                is_idle.then_some((path, view.state.backups.begun))
+                is_idle.then_some(view.state.backups.begun)
             };
-            let ((path, begun), began) = (self.node.until(is_due).await, Instant::now());
-            let contents =
-                async { store::contents(&self.node, &self.config, &self.engine()?).await }.await;
-            // A task changes the store. If that cannot be read, archiving fails, too, and reports it.
-            let problem = match contents {
-                _ if self.node.state().backups.begun != begun => continue,
-                contents => contents.map(|it| unrecoverable(&it.catalog, &path)),
-            };
-            let pause = match &problem {
-                Ok(None) => INTERVAL.max(began.elapsed() * LISTING_PAUSE),
+            let (begun, began) = (self.node.until(is_due).await, Instant::now());
+            let judged = async { self.judge_store(&self.engine()?).await }.await;
+            // A task changes the store.
+            if self.node.state().backups.begun != begun {
+                continue;
+            }
+            let pause = match &judged {
+                Ok((_, _, Judgement { problem: None, .. })) => {
+                    INTERVAL.max(began.elapsed() * LISTING_PAUSE)
+                }
                 _ => RETRY.max(began.elapsed() * LISTING_PAUSE / 10),
             };
-            if let Ok(problem) = problem {
-                self.report(Detector::Recoverability, problem);
+            let acted = async { self.act_on(epoch, &judged?).await };
+            match Box::pin(acted).await {
+                Ok(true) => continue,
+                Ok(false) => {}
+                // If the store cannot be read or written, archiving fails, too, and reports it.
+                Err(why) => tracing::debug!(%why, "cannot check or repair the store"),
             }
-            self.pause(pause, begun).await;
+            self.pause(pause, (ended_tasks, begun)).await;
         }
+    }
+
+    /// Lists the whole store, and compares it with the log, whose history is returned, too.
+    pub(super) async fn judge_store(
+        &self,
+        engine: &impl Engine,
+    ) -> Result<(Contents, WalPath, Judgement)> {
+        let path = self.path()?;
+        let contents = store::contents(&self.node, &self.config, engine, Scope::All).await?;
+        let judgement = judge(engine, &contents, (&self.node.state(), &path)).await?;
+        Ok((contents, path, judgement))
+    }
+
+    /// Publishes the result of a check, and repairs the store. Returns whether that has changed the store.
+    async fn act_on(
+        &self,
+        epoch: Epoch,
+        (contents, path, judgement): &(Contents, WalPath, Judgement),
+    ) -> Result<bool> {
+        self.report(Detector::Recoverability, judgement.problem.clone());
+        let (state, recoverable_since) =
+            (self.node.state(), judgement.recoverable_since.unwrap_or_default());
+        let recorded = self.own_archive(&state).and_then(|archive| archive.recoverable_since);
+        if state.feature_level >= V0_6_0 && recorded != Some(recoverable_since) {
+            let destination = self.config.destination.clone();
+            propose(&self.node, BackupCommand::Checked { epoch, destination, recoverable_since })
+                .await?;
+        }
+        // The next timeline must be the highest one in the store.
+        if let Some(BackupProblem::HistoryDiffers(_)) = judgement.problem
+            && let Some(timeline) = contents.history_files.last().copied()
+            && state.backups.foreign_timeline < Some(timeline)
+            && state.feature_level >= V0_5_0
+        {
+            propose(&self.node, BackupCommand::AvoidTimeline { epoch, timeline }).await?;
+        }
+        Ok(self.resend_histories(contents).await? || self.resend_segments(contents, path).await?)
     }
 }
 
+/// Before a restore, the leader is asked to end its segment. A lost history file should then be sent again at once.
+fn occasions(view: &ClusterView<'_>) -> u64 {
+    let archive = view.state.backups.archive.as_ref().filter(|_| own_epoch(view).is_some());
+    ended_tasks(view).wrapping_add(archive.map_or(0, |archive| archive.flushes_asked))
+}
+
+/// Each task can change the store.
 fn ended_tasks(view: &ClusterView<'_>) -> u64 {
     let backups = &view.state.backups;
     backups.begun.saturating_sub(backups.running.is_some().into())

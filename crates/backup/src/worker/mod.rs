@@ -3,15 +3,21 @@
 mod archiver;
 mod backing_up;
 mod checks;
+pub mod election;
+mod first_data;
 mod heartbeat;
 pub mod new_data;
 mod opening;
 pub mod preview;
 mod problems;
+mod resending;
 mod restore;
+mod room;
 mod scheduler;
 mod segments;
 mod server;
+mod settings;
+mod stand_in;
 mod standby;
 pub mod store;
 pub mod survivor;
@@ -96,6 +102,8 @@ impl LocalBackups {
                 config: config.clone(),
                 notify: notify.clone(),
                 second,
+                pushing: tokio::sync::Mutex::default(),
+                pushing_histories: tokio::sync::Mutex::default(),
             })
         };
         let it = worker(config, config.second.as_ref().map(|second| worker(second, None)));
@@ -113,6 +121,10 @@ impl LocalBackups {
         self.worker.get_or_init(|| it.clone());
         let tasks = &self.node.tasks;
         tasks.spawn("WAL archiver", it.clone(), |it| async move { Box::pin(it.lead()).await });
+        tasks.spawn("WAL archiver without a primary", it.clone(), |it| async move {
+            Box::pin(it.stand_in()).await
+        });
+        tasks.spawn("room for WAL", it.clone(), |it| async move { it.keep_room().await });
         tasks.spawn("WAL retention", it.clone(), |it| async move { it.follow_archive().await });
         tasks.spawn("backup store probe", it.clone(), |it| async move {
             it.in_each_store(Worker::probe_store).await
@@ -178,6 +190,9 @@ struct Worker {
     notify: Arc<dyn Fn(Event) + Send + Sync>,
     problems: Arc<problems::OfStores>,
     second: Option<Arc<Worker>>,
+    /// Two processes that write the same file can damage it.
+    pushing: tokio::sync::Mutex<()>,
+    pushing_histories: tokio::sync::Mutex<()>,
 }
 
 impl Worker {
@@ -187,10 +202,11 @@ impl Worker {
             tokio::select! {
                 biased;
                 () = self.node.until(|view| (own_epoch(view) != Some(epoch)).then_some(())) => {}
-                () = self.in_each_store(|store| store.archive(epoch)) => {}
+                () = self.in_each_store(|store| store.archive(Some(epoch))) => {}
                 () = self.beat() => {}
                 () = self.schedule(epoch) => {}
-                () = self.in_each_store(Self::check_recoverability) => {}
+                () = self.in_each_store(|store| store.check_recoverability(epoch)) => {}
+                () = self.in_each_store(|store| store.keep_settings(epoch)) => {}
             }
             for store in self.stores() {
                 store.report(Detector::Recoverability, None);

@@ -1,5 +1,7 @@
 //! The leader makes the archives in the log agree with the stores in the members' configuration.
 
+use std::time::Duration;
+
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{Archive, BackupCommand, Key};
@@ -7,10 +9,14 @@ use howdah_core::level::{V0_3_0, V0_5_0};
 use howdah_core::status::ClusterView;
 use howdah_core::{ClusterState, Epoch, Lsn};
 use howdah_node::{clock, secrets};
+use tokio::time::timeout;
 
 use super::{Worker, propose, store};
 use crate::pgbackrest::PgBackRest;
-use crate::{BackupError, Engine, Result};
+use crate::{BackupError, Engine, Result, Scope};
+
+/// The second store waits this long for the first one to be opened, so that the two can be compared.
+const OPENING_LIMIT: Duration = Duration::from_secs(15);
 
 /// For each reachable member at the leader's site, whether it has this store. The log changes only when they agree, so that
 /// the leaders do not alternate between two configurations.
@@ -70,7 +76,7 @@ impl Worker {
         let mut from = path.segment(self.node.statuses.own().position.lsn);
         for archive in self.abandoned_archives(&state) {
             // The name of the archive is unique, so a store that has its backups is the same one, or a copy of it.
-            let catalog = engine.contents().await?.catalog;
+            let catalog = engine.contents(Scope::All).await?.catalog;
             let next = path.resume(&state.timelines, archive.next);
             let has_last = catalog.reach(&path, Lsn(next.lsn.0.saturating_sub(1))).end >= next.lsn;
             if catalog.good(&path).next().is_some() {
@@ -100,7 +106,9 @@ impl Worker {
                 || store::archive(other, &self.node.state()).is_some()
         };
         let Some(other) = self.other_store().filter(has_precedence) else { return Ok(()) };
-        match async { engine.is_same_place_as(&store::engine(&self.node, other, 0)?).await }.await {
+        let is_open = |view: &ClusterView<'_>| store::archive(other, view.state).map(drop);
+        let _ = timeout(OPENING_LIMIT, self.node.until(is_open)).await;
+        match async { engine.is_same_place_as(store::engine(&self.node, other, 0)?).await }.await {
             Ok(true) => {
                 return Err(BackupError(format!(
                     "this is the same place as {}; set another {}.destination_path",

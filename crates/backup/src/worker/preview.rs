@@ -1,15 +1,16 @@
 //! What a restore of the whole cluster would do.
 
 use howdah_config::backup::BackupConfig;
-use howdah_core::MemberName;
-use howdah_core::cluster::backup::{BackupConflict, RestorePlan, Target};
+use howdah_core::cluster::backup::{Archive, BackupConflict, RestorePlan, Target};
+use howdah_core::level::V0_5_0;
 use howdah_core::status::BackupFacts;
+use howdah_core::{Lsn, MemberName};
 use howdah_node::NodeHandle;
 
 use super::{flush, store};
-use crate::choice::{self, Offer, Planner};
+use crate::choice::{self, Offer, Opened, Planner};
 use crate::plan::Request;
-use crate::{BackupError, Result};
+use crate::{BackupError, Result, Scope};
 
 pub struct Preview<'a> {
     pub offer: Offer<'a>,
@@ -28,7 +29,8 @@ pub async fn preview<'a>(
     store: &str,
 ) -> Result<Preview<'a>> {
     let (config, state, data_dir) = (&node.config, node.state(), node.data_dir());
-    let stores = choice::named(store::configured(config)?, store)?;
+    let backup = store::configured(config)?;
+    choice::named(backup, store)?;
     let (programs, major) =
         (config.postgresql.programs.clone(), state.postgres_major().unwrap_or_default());
     let install = howdah_postgres::spawn_blocking(move || programs.find(major)).await?;
@@ -40,44 +42,40 @@ pub async fn preview<'a>(
     let runner_facts =
         node.with_view(|view| view.backup_facts().remove(&runner)).ok_or_else(unable)?;
     let (is_archived, archived) = flush(node).await;
-    let planner = Planner { install, data_dir, request, accept_gap: "--accept-gap" };
-    let mut offers = choice::offers(&stores, |store| offer(node, &planner, store)).await?;
-    let mut for_log = offers[0].plan.for_log();
-    if state.backups.has_two_stores() {
-        planner.require_wal_until(&offers[0], archived)?;
-        // Only the store of the last restore is known to have all WAL of the history that it has replaced.
-        let undone = state.backups.last_restore().filter(|_| request.undo);
-        if undone
-            .is_some_and(|(run, _)| !offers.iter().any(|offer| run.uses(&offer.store.destination)))
-        {
-            planner.refuse_loss(&offers[0], "the other store may have more")?;
-        }
-        for_log.needs_all_wal =
-            request.target == Target::Latest && !request.undo && !request.accept_gap;
+    if !is_archived && runner_facts.has_previous_data && all_stores_fail(node, &runner_facts) {
+        return Err(BackupError(format!(
+            "no store accepts the last commits, and {runner} cannot keep its present data, because it keeps older data; \
+             repair the store, or run `howdah restore --discard`"
+        )));
     }
-    Ok(Preview { offer: offers.remove(0), for_log, runner, runner_facts, is_archived })
+    let planner = Planner { install, data_dir, request, accept_gap: "--accept-gap" };
+    let offer =
+        planner.choose((backup, store), |store| open(node, store, (major, archived))).await?;
+    let needs_all_wal = request.target == Target::Latest
+        && !request.undo
+        && !request.accept_gap
+        && state.feature_level >= V0_5_0;
+    let for_log = RestorePlan { needs_all_wal, ..offer.plan.for_log() };
+    Ok(Preview { offer, for_log, runner, runner_facts, is_archived })
 }
 
-async fn offer<'a>(
-    node: &NodeHandle,
-    planner: &Planner<'_>,
-    config: &'a BackupConfig,
-) -> Result<Offer<'a>> {
-    let state = node.state();
-    store::archive(config, &state)
-        .ok_or_else(|| BackupError(BackupConflict::NoArchive.to_string()))?;
-    let engine = store::engine(node, config, planner.install.major)?;
-    let contents = store::contents(node, config, &engine).await?;
-    let has_missed_restore = state.is_store_behind(&config.destination)
-        && state
-            .backups
-            .last_restore()
-            .is_some_and(|(_, timeline)| contents.newest_timeline() < timeline);
-    if has_missed_restore && !matches!(planner.request.target, Target::Time(_)) {
-        return Err(BackupError(
-            "the store has received nothing since the last restore; name an earlier time with --at"
-                .to_owned(),
-        ));
+fn all_stores_fail(node: &NodeHandle, facts: &BackupFacts) -> bool {
+    let fails = |archive: &Archive| {
+        facts.store(&archive.destination).is_some_and(|store| store.archive_error.is_some())
+    };
+    node.state().backups.archives().all(fails)
+}
+
+/// A store has received the WAL before `archived`.
+async fn open(node: &NodeHandle, config: &BackupConfig, (major, archived): (u32, Lsn)) -> Opened {
+    if store::archive(config, &node.state()).is_none() {
+        return Opened::Nothing(BackupConflict::NoArchive.to_string());
     }
-    planner.offer(config, engine, &contents).await
+    let read = async {
+        let engine = store::engine(node, config, major)?;
+        let mut contents = store::contents(node, config, &engine, Scope::All).await?;
+        contents.log.iter_mut().for_each(|log| log.archived = archived);
+        Ok((engine, contents))
+    };
+    read.await.into()
 }

@@ -107,7 +107,8 @@ impl Worker {
                 *store != name
                     && match other {
                         BackupProblem::NotArchiving { .. } => true,
-                        BackupProblem::SlowDrill { .. } => false,
+                        BackupProblem::SlowDrill { .. }
+                        | BackupProblem::Failed { task: Task::Expire, .. } => false,
                         _ => !concerns_wal,
                     }
             });
@@ -132,6 +133,7 @@ impl Worker {
             failed(results(&BACKUP)).or(gap).or_else(|| self.overdue(state))
         });
         of_leader(Detector::Verification, &|| failed(results(&Task::Verify)));
+        of_leader(Detector::Expiry, &|| self.failed_expiry(state));
         of_leader(Detector::Drill, &|| {
             failed(results(&Task::Drill)).or_else(|| slow_drill(results(&Task::Drill)))
         });
@@ -144,6 +146,13 @@ impl Worker {
                 (view.segments_waiting_for(archive), Diagnostic("it is catching up".to_owned()));
             (!is_reported).then_some(BackupProblem::NotArchiving { waiting, cause })
         });
+    }
+
+    /// Each backup is followed by an expiry, which is recorded only if it fails.
+    pub(super) fn failed_expiry(&self, state: &ClusterState) -> Option<BackupProblem> {
+        let results = |task: &Task| state.backups.results_in(&self.config.destination, task);
+        let backup = results(&BACKUP).find(|ended| ended.result.is_ok()).map(|ended| ended.run.id);
+        failed(results(&Task::Expire).take_while(|ended| Some(ended.run.id) > backup))
     }
 
     /// Whether a member is known to lack this store in its configuration.

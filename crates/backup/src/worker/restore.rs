@@ -2,31 +2,34 @@
 
 use std::convert::Infallible;
 
-use howdah_core::Timeline;
 use howdah_core::cluster::backup::{Progress, RestorePlan, Run, Task};
 use howdah_core::member::host::Event;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
 use howdah_core::text::Diagnostic;
+use howdah_core::{Lsn, Timeline};
 use howdah_postgres::actions::rebuild::link_wal_dir;
 use howdah_postgres::clone::Destination;
 use howdah_postgres::{history, swap};
 
 use super::Worker;
 use crate::branches::{Branch, Restored};
+use crate::plan::first_damaged;
 use crate::recovery::{Route, Site};
-use crate::{BackupError, Engine, Result};
+use crate::{BackupError, Engine, Result, Scope};
 
 impl Worker {
-    /// The caller drops the future when the restore has ended in the log.
+    /// The caller drops the future when the restore has ended in the log. `other` is the worker of the other store.
     pub(super) async fn restore(
         &self,
         site: &Site<'_, impl Engine>,
-        run: &Run,
-        plan: &RestorePlan,
+        (run, plan): (&Run, &RestorePlan),
+        other: Option<&Self>,
     ) -> Infallible {
         let perform = |action| async move {
             let answer = match action {
-                RestoreAction::Recover(timeline) => self.recover(site, run, plan, timeline).await,
+                RestoreAction::Recover(timeline) => {
+                    self.recover(site, (run, plan), other, timeline).await
+                }
                 RestoreAction::Replace { keep_old } => {
                     (self.notify)(Event::RestoreReady { keep_old });
                     Ok(RestoreAnswer::Recovered { keep_old })
@@ -42,8 +45,8 @@ impl Worker {
     async fn recover(
         &self,
         site: &Site<'_, impl Engine>,
-        run: &Run,
-        plan: &RestorePlan,
+        (run, plan): (&Run, &RestorePlan),
+        other: Option<&Self>,
         timeline: Timeline,
     ) -> Result<RestoreAnswer> {
         // Data that is kept already may be the only one with some transactions. The present data is in the archive.
@@ -54,7 +57,8 @@ impl Worker {
             Err(why) if keep_old => {
                 tracing::warn!(%why, "the last commits remain only in the data that is kept");
             }
-            result => result?,
+            Err(why) => other.ok_or(why)?.complete_archive(run).await?,
+            Ok(()) => {}
         }
         if plan.needs_all_wal && self.node.state().is_store_behind(&self.config.destination) {
             return Err(BackupError(
@@ -62,16 +66,33 @@ impl Worker {
                     .to_owned(),
             ));
         }
-        let contents = site.engine.outline().await?;
-        let path = &Branch::of(site.engine, &contents, plan.timeline).await?.path;
+        let contents = site.engine.contents(Scope::Outline).await?;
+        // The present timeline may have got its first segment only now.
+        let followed = if plan.needs_all_wal && contents.has_history(previous) {
+            previous
+        } else {
+            plan.timeline
+        };
+        let path = &Branch::of(site.engine, &contents, followed).await?.path;
         let backup = contents.catalog.backups.iter().find(|backup| backup.label == plan.backup);
         let gone = || BackupError(format!("the store no longer has the backup {}", plan.backup));
-        let archived = self.own_archive(&self.node.state()).map(|archive| archive.next.lsn);
-        let archived_until = Some(plan.must_reach).filter(|lsn| lsn.0 > 0).or(archived);
-        let archived_until = archived_until.unwrap_or_default();
-        let route = Route { backup: backup.ok_or_else(gone)?, path, archived_until };
+        let backup = backup.ok_or_else(gone)?;
+        let state = self.node.state();
+        let received = self.own_archive(&state).map(|archive| state.archived_in(archive).lsn);
+        let planned = Some(plan.must_reach)
+            .filter(|lsn| lsn.0 > 0)
+            .map(|last| Lsn(last.0 + path.segment_size));
+        // For another target, the position only serves for the progress, and to explain a failure.
+        let archived_until =
+            if plan.needs_all_wal { planned.max(received) } else { planned.or(received) };
+        let damaged = first_damaged(&contents.catalog, path, backup);
+        let route =
+            Route { backup, path, archived_until: archived_until.unwrap_or_default(), damaged };
         link_wal_dir(&self.postgres)?;
-        site.restore(plan, route, (timeline, Some(Restored { at: run.at, previous }))).await?;
+        // The other store can receive the last WAL during the recovery.
+        let archived = || self.node.state().archived_anywhere().map(|next| next.lsn);
+        let mark = || Some(Restored { at: run.at, previous, archived: archived() });
+        site.restore(plan, route, (timeline, mark)).await?;
         Ok(RestoreAnswer::Recovered { keep_old })
     }
 
@@ -102,10 +123,15 @@ impl Worker {
         }
     }
 
+    pub(super) fn store_not_used_by(&self, run: &Run) -> Option<&Self> {
+        self.stores().find(|store| !run.uses(&store.config.destination))
+    }
+
     /// During a restore, gives the last WAL to the store that is not being read. The restore does not wait for this.
     pub(super) async fn complete_other_archive(&self, run: &Run) -> Infallible {
-        let other = self.stores().find(|store| !run.uses(&store.config.destination));
-        if let Some(other) = other.filter(|_| matches!(run.task, Task::Restore(_))) {
+        if let Some(other) =
+            self.store_not_used_by(run).filter(|_| matches!(run.task, Task::Restore(_)))
+        {
             // The recovery reports progress when the servers have stopped, and its own store is complete.
             self.node
                 .until(|view| view.own.backups.as_ref()?.progress.filter(|(id, _)| *id == run.id))

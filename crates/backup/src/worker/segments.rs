@@ -13,7 +13,7 @@ use howdah_postgres::history;
 
 use super::{Worker, propose, store};
 use crate::branches::Restored;
-use crate::{Engine, Result, create_dir, file_name, store_dir};
+use crate::{Engine, Result, Scope, create_dir, file_name, store_dir};
 
 /// The offset of `xlp_pageaddr` in the header of a page.
 const PAGE_ADDRESS: u64 = 8;
@@ -54,10 +54,12 @@ impl Worker {
     ) -> Result<Option<Outgoing>> {
         let original =
             self.file_of(segment, path).await?.map(|path| Outgoing { path, _scratch: None });
-        let Some(other) = self.other_store() else { return Ok(original) };
         let name = file_name(segment, path.segment_size);
         let is_released = || self.node.state().archived_anywhere() > Some(segment);
-        // As soon as the other store has the segment, PostgreSQL can rename the file and overwrite it, even while a slow
+        if self.other_store().is_none() && !is_released() {
+            return Ok(original);
+        }
+        // As soon as a store has received the segment, PostgreSQL can rename the file and overwrite it, even while a slow
         // upload reads it. A copy is intact if the file still has its name afterwards.
         if let Some(original) = original {
             let copied = self.copy_of(original.path.clone(), &name).await;
@@ -70,9 +72,7 @@ impl Worker {
                 };
             }
         }
-        if !is_released() {
-            return Ok(None);
-        }
+        let Some(other) = self.other_store().filter(|_| is_released()) else { return Ok(None) };
         let file = self.scratch_file(&name)?;
         let fetch = async {
             store::engine(&self.node, other, 0)?
@@ -123,12 +123,13 @@ impl Worker {
         if timeline == Timeline(1) || *known >= Some(timeline) {
             return Ok(());
         }
-        let engine = self.engine()?;
-        let mut stored = engine.outline().await?.history_files;
+        let (engine, _alone) = (self.engine()?, self.pushing_histories.lock().await);
+        let mut stored = engine.contents(Scope::Outline).await?.history_files;
         // A copy of the cluster that has skipped numbers has marked them as unused.
         if stored.last() > Some(&path.timeline) {
-            let own = path.ancestors.iter().map(|it| it.timeline).chain([path.timeline]);
-            for number in own.rev().filter(|it| stored.contains(it)).collect::<Vec<_>>() {
+            for number in
+                path.timelines().rev().filter(|it| stored.contains(it)).collect::<Vec<_>>()
+            {
                 if !engine.history_file(number).await?.starts_with(UNUSED) {
                     break;
                 }
@@ -173,13 +174,16 @@ impl Worker {
         let state = self.node.state();
         let (at, skipped) =
             state.recovery.as_ref().and_then(|it| Some((it.at, it.last_skipped?)))?;
-        let mut timelines = path.ancestors.iter().map(|it| it.timeline).chain([path.timeline]);
         let previous = stored
             .range(..number)
             .rfind(|it| !state.is_foreign_in_archive(**it))
             .copied()
             .unwrap_or(Timeline(1));
-        (timelines.find(|it| *it > skipped) == Some(number)).then_some(Restored { at, previous })
+        (path.timelines().find(|it| *it > skipped) == Some(number)).then_some(Restored {
+            at,
+            previous,
+            archived: None,
+        })
     }
 
     pub(super) async fn advance(

@@ -5,12 +5,13 @@ use howdah_config::{Config, HostPort, Secret};
 use howdah_core::cluster::backup::Archive;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::{ClusterState, MemberName, Timeline};
+use howdah_core::{ClusterState, MemberName};
 use howdah_node::{NodeHandle, StatusStore};
 use howdah_postgres::modes::with_private_key;
 
+use crate::contents::Logged;
 use crate::pgbackrest::{Local, PgBackRest};
-use crate::{BackupError, Contents, Engine, Remote, Result};
+use crate::{BackupError, Contents, Engine, Remote, Result, Scope};
 
 /// It contains a part of the cluster's id, so that a new cluster with the same name does not write to the same archive.
 pub fn archive_name(state: &ClusterState) -> String {
@@ -89,18 +90,17 @@ pub async fn contents(
     node: &NodeHandle,
     store: &BackupConfig,
     engine: &impl Engine,
+    scope: Scope,
 ) -> Result<Contents> {
     let state = node.state();
-    let mut contents = engine.contents().await?;
-    contents.catalog.archived_until =
-        state.backups.archive_in(Some(&store.destination)).map(|it| it.next);
-    contents.own_history = own_history(&node.state());
+    let archive = state.backups.archive_in(Some(&store.destination));
+    let mut contents = engine.contents(scope).await?;
+    contents.catalog.archived_until = archive.map(|archive| archive.next);
+    let archived = archive.map(|archive| state.archived_in(archive).lsn).unwrap_or_default();
+    contents.log = Some(Logged { chain: node.state().timelines.chain(), archived });
+    // Without a backup, the store does not show it.
+    contents.segment_size = archive.map_or(contents.segment_size, |archive| archive.segment_size);
     Ok(contents)
-}
-
-/// See [`Contents::own_history`].
-pub fn own_history(state: &ClusterState) -> Vec<Timeline> {
-    state.timelines.chain().into_iter().map(|(timeline, _)| timeline).collect()
 }
 
 pub(super) fn remote(

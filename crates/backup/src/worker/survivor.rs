@@ -19,8 +19,10 @@ use howdah_postgres::{files, history};
 use super::store;
 use crate::branches::Branch;
 use crate::pgbackrest::PgBackRest;
-use crate::{BackupError, Engine, Result, file_name, wal, work_dir};
+use crate::{BackupError, Engine, Result, Scope, file_name, wal, work_dir};
 
+/// A store that makes no progress for this time counts as unreachable.
+const STALL_LIMIT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The history on which the lost members have archived last.
@@ -33,13 +35,14 @@ pub struct Archived {
 }
 
 impl Archived {
+    /// `from` is the lowest position of a survivor. Only the WAL after it is listed, however long the archive is.
     pub async fn read(
         node: &NodeHandle,
         config: &BackupConfig,
-        state: &ClusterState,
+        (state, from): (&ClusterState, Option<Position>),
     ) -> Result<Self> {
-        let engine = store::engine(node, config, 0)?;
-        let mut contents = engine.contents().await?;
+        let engine = store::engine(node, config, 0)?.with_stall_limit(STALL_LIMIT);
+        let mut contents = engine.contents(from.map_or(Scope::All, Scope::From)).await?;
         let highest_timeline = contents.newest_timeline();
         contents.history_files.retain(|timeline| !state.is_foreign_in_archive(*timeline));
         let path = Branch::newest(&engine, &contents).await?.path;
@@ -55,6 +58,13 @@ impl Archived {
     pub fn continues(&self, from: Position) -> Option<Position> {
         let end = self.path.contains(from).then(|| self.catalog.reach(&self.path, from.lsn).end)?;
         (end > from.lsn).then(|| Position { lsn: end, ..self.path.segment(Lsn(end.0 - 1)) })
+    }
+
+    /// The first segment after this position that the store lacks, if it has later ones.
+    pub fn gap_after(&self, from: Position) -> Option<String> {
+        let gap =
+            self.catalog.reach(&self.path, from.lsn).gap.filter(|_| self.path.contains(from))?;
+        Some(file_name(gap, self.path.segment_size))
     }
 
     /// The end of the WAL that a restore of the newest backup would replay.
@@ -97,9 +107,13 @@ pub async fn fetch_archived_wal(node: &NodeHandle, postgres: &LocalPostgres) {
 }
 
 /// Fails unless this store has the last segment before `end`.
-async fn read_until(node: &NodeHandle, config: &BackupConfig, end: Position) -> Result<Archived> {
+async fn read_until(
+    node: &NodeHandle,
+    config: &BackupConfig,
+    (own, end): (Position, Position),
+) -> Result<Archived> {
     let engine = store::engine(node, config, 0)?;
-    let contents = engine.contents().await?;
+    let contents = engine.contents(Scope::From(own.min(end))).await?;
     let path = Branch::of(&engine, &contents, end.timeline).await?.path;
     if contents.catalog.reach(&path, Lsn(end.lsn.0.saturating_sub(1))).end < end.lsn {
         return Err(BackupError(format!(
@@ -121,7 +135,7 @@ async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Re
         postgres.data.disk_end(&ControlData::read(postgres.install(), data_dir).await?).await?;
     let (mut answers, mut outcomes) = (FuturesUnordered::new(), Vec::new());
     for config in store::configured(&node.config)?.stores() {
-        answers.push(read_until(node, config, end));
+        answers.push(read_until(node, config, (own, end)));
     }
     let archived = loop {
         match answers.next().await {

@@ -1,7 +1,7 @@
 //! Carries out the task that the log assigns to this member. A new agent begins it again.
 
 use howdah_core::WallTime;
-use howdah_core::cluster::backup::catalog::{Catalog, Flaw};
+use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw};
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{BackupCommand, Done, Run, Target, Task};
 use howdah_core::status::ClusterView;
@@ -12,13 +12,22 @@ use tokio::time::sleep;
 use super::{TICK, Worker, flush, propose, store};
 use crate::branches::Branch;
 use crate::forecast::forecast;
-use crate::plan::{self, Request};
+use crate::pgbackrest::STALL;
+use crate::plan::{Planning, Reader, Request};
 use crate::progress::Meter;
 use crate::recovery::Site;
-use crate::{BackupError, Engine, Result, drill, file_name};
+use crate::{BackupError, Engine, Result, Scope, drill, file_name};
 
 /// A drill restores the state of this long ago.
 const DRILL_AGE_MS: u64 = 600_000;
+
+/// What a task finds out in addition to its result.
+#[derive(Default)]
+struct Findings {
+    /// The earliest time that can be restored, if the task has listed the store; 0 if there is none.
+    recoverable_since: Option<WallTime>,
+    expiry_failure: Option<BackupError>,
+}
 
 impl Worker {
     pub(super) async fn run_tasks(&self) {
@@ -35,37 +44,60 @@ impl Worker {
             let is_withdrawn = |view: &ClusterView<'_>| {
                 own_run(view).is_none_or(|(own, _)| own.id != run.id).then_some(())
             };
+            let mut findings = Findings::default();
             tokio::select! {
                 biased;
                 () = self.node.until(is_withdrawn) => {}
-                () = Box::pin(store.complete(&run)) => {}
+                () = Box::pin(store.complete(&run, self.store_not_used_by(&run), &mut findings)) => {}
                 never = Box::pin(self.complete_other_archive(&run)) => match never {},
             }
             self.publish(|facts| facts.progress = None);
+            if let Some(cause) = findings.expiry_failure
+                && let Err(why) = self.record_failed_expiry(&run, cause).await
+            {
+                tracing::debug!(%why, "cannot record the failure of an expiry");
+            }
             if matches!(run.task, Task::Restore(_)) {
                 self.remove_unused_restore().await;
             }
         }
     }
 
-    async fn complete(&self, run: &Run) {
+    async fn complete(&self, run: &Run, other: Option<&Self>, findings: &mut Findings) {
         tracing::info!("the {} begins", run.task);
-        let mut since = None;
-        let result = self.carry_out(run, &mut since).await.map_err(|why| Diagnostic(why.0));
+        let result = self.carry_out(run, other, findings).await.map_err(|why| Diagnostic(why.0));
         match &result {
             Ok(done) => tracing::info!("the {} has ended: {done}", run.task),
             Err(why) => tracing::warn!(why = why.0, "the {} has failed", run.task),
         }
-        let end =
-            BackupCommand::End { id: run.id, result, recoverable_since: since, at: clock::wall() };
+        let (recoverable_since, at) = (findings.recoverable_since, clock::wall());
+        let end = BackupCommand::End { id: run.id, result, recoverable_since, at };
         while propose(&self.node, end.clone()).await.is_err() {
             sleep(TICK).await;
         }
     }
 
-    /// Sets `since` to the earliest time that can be restored, if the task has read the catalog; to 0 if there is none.
-    async fn carry_out(&self, run: &Run, since: &mut Option<WallTime>) -> Result<Done> {
-        let engine = &self.engine()?;
+    /// The backup itself has succeeded, so the failure of its expiry is recorded as a task of its own.
+    async fn record_failed_expiry(&self, backup: &Run, cause: BackupError) -> Result<()> {
+        let (state, at) = (self.node.state(), clock::wall());
+        let (id, epoch) = (state.backups.begun.saturating_add(1), state.epoch());
+        let run =
+            Run { id, task: Task::Expire, epoch, at, slot: None, attempt: 0, ..backup.clone() };
+        propose(&self.node, BackupCommand::Begin(run)).await?;
+        let result = Err(Diagnostic(cause.0));
+        propose(&self.node, BackupCommand::End { id, result, recoverable_since: None, at }).await
+    }
+
+    async fn carry_out(
+        &self,
+        run: &Run,
+        other: Option<&Self>,
+        findings: &mut Findings,
+    ) -> Result<Done> {
+        let since = &mut findings.recoverable_since;
+        let engine = self.engine()?;
+        // A drill that hangs would block the backups of both stores.
+        let engine = &if run.task == Task::Drill { engine.with_stall_limit(STALL) } else { engine };
         let meter =
             Meter::new(|progress| self.publish(|facts| facts.progress = Some((run.id, progress))));
         let site = &self.site(engine, &meter);
@@ -74,13 +106,14 @@ impl Worker {
                 let done = Box::pin(self.back_up(engine, (run, *full), &meter)).await?;
                 if let Err(why) = self.expire(engine, since).await {
                     tracing::warn!(%why, "cannot remove expired backups");
+                    findings.expiry_failure = Some(why);
                 }
                 Ok(done)
             }
             Task::Expire => self.expire(engine, since).await,
             Task::Verify => self.verify(engine, since).await,
             Task::Drill => Box::pin(self.drill(site)).await,
-            Task::Restore(plan) => match Box::pin(self.restore(site, run, plan)).await {},
+            Task::Restore(plan) => match Box::pin(self.restore(site, (run, plan), other)).await {},
             Task::Discard => {
                 self.node
                     .until(|view| {
@@ -100,17 +133,24 @@ impl Worker {
     }
 
     async fn catalog(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Catalog> {
-        let catalog = store::contents(&self.node, &self.config, engine).await?.catalog;
-        *since = Some(catalog.recoverable_since(&self.path()?).unwrap_or_default());
-        Ok(catalog)
+        let (contents, _, judgement) = self.judge_store(engine).await?;
+        *since = Some(judgement.recoverable_since.unwrap_or_default());
+        Ok(contents.catalog)
     }
 
     async fn expire(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Done> {
         let (mut catalog, path) = (self.catalog(engine, since).await?, self.path()?);
-        let retention_ms = self.calendar(&self.node.state()).retention.as_secs() * 1000;
+        let state = self.node.state();
+        let configured = self.config.retention(&state.settings);
+        let retention =
+            self.own_archive(&state).map_or(configured, |it| it.retention_for(configured));
+        let retention_ms = retention.period_s * 1000;
         let backups =
             catalog.expired(&path, WallTime(clock::wall().0.saturating_sub(retention_ms))).len();
-        if backups == 0 {
+        // An expiry that has failed can have left files of backups that are no longer listed.
+        let has_leftovers =
+            self.failed_expiry(&state).is_some() && catalog.good(&path).next().is_some();
+        if backups == 0 && !has_leftovers {
             return Ok(Done::Expired { backups });
         }
         catalog.backups.drain(..backups);
@@ -122,13 +162,25 @@ impl Worker {
         // The engine does not count a backup whose files are gone.
         let kept = catalog.backups.iter().filter(|it| it.is_full && it.flaw != Some(Flaw::Missing));
         engine.expire(kept.count()).await?;
-        *since = Some(catalog.recoverable_since(&path).unwrap_or_default());
+        if let Some(since) = since.as_mut().filter(|since| since.0 > 0) {
+            *since = catalog.recoverable_since(&path).map_or(WallTime(0), |kept| kept.max(*since));
+        }
         Ok(Done::Expired { backups })
     }
 
+    /// Fails for new damage, and while the present state cannot be restored. The store remembers older damage, which only limits
+    /// the times that can be restored, so a full backup and another verification end the error.
     async fn verify(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Done> {
         let verified = engine.verify(None).await;
-        let (catalog, path) = (self.catalog(engine, since).await?, self.path()?);
+        let (contents, path, judgement) = self.judge_store(engine).await?;
+        *since = Some(judgement.recoverable_since.unwrap_or_default());
+        let catalog = contents.catalog;
+        let gaps =
+            catalog.of_history(&path).filter_map(|backup| catalog.reach(&path, backup.start).gap);
+        let gaps = gaps.filter(|gap| !catalog.damaged.contains(gap));
+        let new_gap = engine
+            .remember_gaps(&gaps.map(|gap| file_name(gap, path.segment_size)).collect())
+            .await;
         verified?;
         // The checksums of the store say nothing about pages that were damaged before.
         if let Some(it) =
@@ -139,22 +191,25 @@ impl Worker {
                 it.label, it.member
             )));
         }
-        let backups = catalog.backups.iter().filter(|it| it.flaw.is_none()).count();
-        let none = || BackupError("the present history has no backup".to_owned());
-        let oldest = catalog.of_history(&path).last().ok_or_else(none)?;
-        match catalog.reach(&path, oldest.start).gap {
-            Some(gap) => Err(BackupError(format!(
-                "the archive lacks the segment {}",
-                file_name(gap, path.segment_size)
-            ))),
-            None => Ok(Done::Verified { backups }),
+        if let Some(name) = new_gap? {
+            return Err(BackupError(format!("the archive lacks the segment {name}")));
         }
+        let Some(since) = judgement.recoverable_since else {
+            return Err(BackupError(
+                "no good backup with complete WAL leads to the present".to_owned(),
+            ));
+        };
+        let is_intact = |backup: &&Backup| match path.contains(backup.stop) {
+            true => backup.flaw.is_none() && catalog.reach(&path, backup.start).gap.is_none(),
+            false => backup.flaw.is_none() && backup.ended_at >= since,
+        };
+        Ok(Done::Verified { backups: catalog.backups.iter().filter(is_intact).count() })
     }
 
     async fn drill(&self, site: &Site<'_, impl Engine>) -> Result<Done> {
         let engine = site.engine;
         flush(&self.node).await;
-        let mut contents = store::contents(&self.node, &self.config, engine).await?;
+        let mut contents = store::contents(&self.node, &self.config, engine, Scope::All).await?;
         let (branch, mut at) = (
             Branch::newest(engine, &contents).await?,
             clock::wall().0.saturating_sub(DRILL_AGE_MS),
@@ -167,10 +222,15 @@ impl Worker {
             flush(&self.node).await;
             at = clock::wall().0 + 1;
             flush(&self.node).await;
-            contents = store::contents(&self.node, &self.config, engine).await?;
+            contents = store::contents(&self.node, &self.config, engine, Scope::All).await?;
         }
-        let plan = plan::plan(engine, &contents, Request::new(Target::Time(at * 1000)), "").await?;
-        let forecast = forecast(site, &plan, &contents.catalog).await?;
+        let (reader, request) =
+            (Reader::new(site, &contents).await?, &Request::new(Target::Time(at * 1000)));
+        let accept_gap = "`howdah restore --accept-gap`";
+        let plan =
+            Planning { reader: &reader, contents: &contents, request, accept_gap }.plan().await?;
+        let forecast = forecast(&reader, &plan, &contents.catalog).await?;
+        drop(reader);
         let superuser = &self.node.config.postgresql.authentication.superuser.username;
         let drilled = Box::pin(drill::run(site, (&plan, &forecast), superuser)).await?;
         // Earlier commits are in the files of the backup.

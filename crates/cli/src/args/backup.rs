@@ -76,7 +76,7 @@ pub struct RestoreArgs {
     /// With --to-dir: read a bucket with versions as it was at this time, for example before the archive was deleted
     #[arg(long, value_name = "TIME", value_parser = time, requires = "to_dir")]
     pub store_as_of: Option<Timestamp>,
-    /// With --latest or --undo: end before a gap in the archive, or without the WAL that only the other store has
+    /// End before a gap in the archive, or without the WAL that only the other store may have
     #[arg(long)]
     pub accept_gap: bool,
     /// Leave the cluster as it is, and start a private server with the restored data in this new directory; run it on

@@ -4,14 +4,15 @@ use std::ffi::CString;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
+use howdah_backup::contents::Logged;
 use howdah_backup::plan::Request;
 use howdah_backup::private::{self, PrivateRestore, Sources};
 use howdah_backup::progress::Meter;
 use howdah_config::Config;
 use howdah_core::cluster::backup::Target;
-use howdah_core::{Lsn, Timeline};
+use howdah_core::{Lsn, Position, Timeline};
 use howdah_rpc::control::restore_request::Action;
-use howdah_rpc::control::{BackupsRequest, RestoreRequest};
+use howdah_rpc::control::{BackupsRequest, BackupsResponse, RestoreRequest};
 use nix::unistd::{Gid, Uid, initgroups, setgid, setuid};
 
 use super::agent::config_file;
@@ -69,14 +70,23 @@ async fn archive_now(global: &Global) -> Result<Sources, Failure> {
     let mut client = client::reach(&client::endpoints(global)?).await?.client;
     let action = Some(Action::ArchiveNow(true));
     // It fails without a leader, and for a member of an earlier release.
-    let _ = client.restore(RestoreRequest { action, ..RestoreRequest::default() }).await;
+    let flushed = client.restore(RestoreRequest { action, ..RestoreRequest::default() }).await;
     let first = client.backups(BackupsRequest { tasks_only: true }).await?.into_inner();
+    // A member of an earlier release sends neither the ends of the timelines nor that of a position.
+    let ends =
+        first.timeline_end_lsns.iter().map(|lsn| Some(Lsn(*lsn))).chain(std::iter::repeat(None));
+    let chain: Vec<_> = first.timelines.iter().copied().map(Timeline).zip(ends).collect();
+    let next = |store: &BackupsResponse| {
+        let timeline = Some(store.archived_timeline).filter(|number| *number > 0);
+        let timeline = Timeline(timeline.or(first.timelines.last().copied())?);
+        Some((store.destination.clone(), Position { timeline, lsn: Lsn(store.archived_lsn) }))
+    };
     let stores = [&first].into_iter().chain(first.second.as_deref());
+    let archived =
+        Lsn(flushed.map_or(first.archived_anywhere_lsn, |it| it.into_inner().archived_lsn));
     Ok(Sources {
-        archived_until: stores
-            .map(|store| (store.destination.clone(), Lsn(store.archived_lsn)))
-            .collect(),
-        own_history: first.timelines.iter().copied().map(Timeline).collect(),
+        archived_until: stores.filter_map(next).collect(),
+        log: (!chain.is_empty()).then_some(Logged { chain, archived }),
         ..Sources::default()
     })
 }

@@ -118,12 +118,21 @@ fn retention(text: &str) -> Option<Duration> {
     (days > 0).then(|| Duration::from_secs(days * 86_400))
 }
 
+pub(super) fn retention_in(settings: &BackupSettings) -> Option<Duration> {
+    retention(settings.0.get("retention_policy")?)
+}
+
 pub(super) fn read(backup: &Section<'_>) -> Option<Calendar> {
     Calendar::parse(texts(backup))
 }
 
 pub(crate) fn read_cluster_wide(dcs: &Section<'_>) -> BackupSettings {
     BackupSettings(texts(&dcs.section("backup")))
+}
+
+/// The keys that are written in this section.
+pub(super) fn keys_set(section: &Section<'_>) -> Vec<&'static str> {
+    KEYS.into_iter().filter(|key| section.has(key)).collect()
 }
 
 /// Reads the keys, and reports invalid values.

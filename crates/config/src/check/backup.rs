@@ -6,6 +6,7 @@ use howdah_postgres::judge;
 use nix::unistd::User;
 
 use super::Checker;
+use crate::Finding;
 use crate::backup::{BackupConfig, Store};
 
 /// Earlier versions can neither verify IP addresses in certificates nor use a directory on another member.
@@ -31,6 +32,13 @@ impl Checker<'_> {
             let remedy =
                 "run `apt install pgbackrest`; Debian 12 needs the PostgreSQL project's package";
             self.add("backup.program", what, remedy.to_owned());
+        }
+        let uses_s3 = backup.stores().any(|store| matches!(store.store, Store::S3 { .. }));
+        if uses_s3 && version == MIN_VERSION && numbers.next() == Some(0) {
+            let what = "pgBackRest 2.55.0 cannot write to a locked bucket".to_owned();
+            let remedy = "install version 2.55.1 or later".to_owned();
+            let finding = config.finding("backup.program", what, remedy);
+            self.findings.push(Finding { fails_check: false, ..finding });
         }
         backup.stores().for_each(|store| self.backup_store(store, version, user));
     }

@@ -178,7 +178,7 @@ pub const KEYS: &[Key] = &[
     own("backup.bootstrap.time", Text("time with an offset, or `latest`"), Fixed("latest"), NewCluster, "The last moment whose commits are restored."),
     own("backup.bootstrap.store_as_of", Text("time with an offset"), Nothing, NewCluster, "The archive is read as it was at this time, from a [bucket with versions](backup-stores.md#locked-buckets)."),
     own("backup.bootstrap.follow", Boolean, Fixed("false"), NewCluster, "The cluster is a [standby cluster](standby-clusters.md#follow-an-archive) that continues to read this archive."),
-    own("backup.bootstrap.accept_gap", Boolean, Fixed("false"), NewCluster, "With `latest`, the restore ends before a missing segment instead of failing."),
+    own("backup.bootstrap.accept_gap", Boolean, Fixed("false"), NewCluster, "The restore ends before a missing segment, or [without what only the other store has](second-store.md#restore), instead of failing."),
     key("postgresql.listen", Text("HOST[,HOST...][:PORT]"), Fixed("127.0.0.1:5432"), Restart, "Addresses on which PostgreSQL listens. `*` means all."),
     key("postgresql.connect_address", Text("HOST[:PORT]"), Derived("the host in `raft.self_addr`, PostgreSQL's port"), Restart, "Address at which clients and the other members connect to this PostgreSQL server. It must not lead through a proxy."),
     key("postgresql.data_dir", Path, Required("write the path of PostgreSQL's data directory"), Restart, "PostgreSQL's data directory. At most 88 bytes; 87 if the port has five digits. Howdah creates files beside it, such as `<data_dir>.howdah` and `<data_dir>.sock`."),

@@ -165,6 +165,10 @@ pub enum EventDetail {
         from: Lsn,
         to: Lsn,
     },
+    /// A failover has given up this much archived WAL.
+    ArchiveLeftBehind {
+        bytes: u64,
+    },
     /// The member accepts writes again. `former` was the leader when the outage began.
     OutageEnded {
         duration_ms: u64,
@@ -244,9 +248,10 @@ impl EventDetail {
             Self::PasswordsReplaced | Self::TokenCreated { .. } | Self::TokenRevoked { .. } => {
                 EventKind::Rights
             }
-            Self::BackupTaskBegun(_) | Self::BackupTaskEnded { .. } | Self::ArchiveGap { .. } => {
-                EventKind::Backup
-            }
+            Self::BackupTaskBegun(_)
+            | Self::BackupTaskEnded { .. }
+            | Self::ArchiveGap { .. }
+            | Self::ArchiveLeftBehind { .. } => EventKind::Backup,
             Self::OperationEnded { .. } => EventKind::Order,
             Self::OutageEnded { .. } => EventKind::Outage,
             Self::DrillEnded(_) => EventKind::Drill,

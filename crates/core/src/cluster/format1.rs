@@ -178,7 +178,8 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         | E::SettingsChanged { .. }
         | E::BackupTaskBegun(_)
         | E::BackupTaskEnded { .. }
-        | E::ArchiveGap { .. } => String::new(),
+        | E::ArchiveGap { .. }
+        | E::ArchiveLeftBehind { .. } => String::new(),
         E::BootstrapStarted { attempt } => {
             format!("{member} makes or brings the first data (attempt {attempt})")
         }

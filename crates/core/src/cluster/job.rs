@@ -98,7 +98,7 @@ impl std::fmt::Display for Job {
             Job::Link => "building the data of the new version",
             Job::AddFiles => "copying its own files for the new version",
             Job::Swap => "changing to the data of the cluster's version",
-            Job::AddWal => "adding the WAL of another member",
+            Job::AddWal => "adding fetched WAL",
             Job::FindOld => "checking the data of the old version",
         })
     }

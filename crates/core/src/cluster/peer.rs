@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::election::fetch::ArchiveAnswer;
 use crate::cluster::eligibility::backlog_steps;
 use crate::cluster::sync::Standby;
 use crate::ids::{DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position};
@@ -60,9 +61,14 @@ pub struct PeerFacts {
     /// A candidate may fetch its WAL before it has voted.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub offers_wal: bool,
+    /// It has added fetched WAL since it voted in the open election, and will vote again.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replaces_ballot: bool,
     /// How often it has failed to fetch WAL in the open election.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_fetches: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive_answer: Option<ArchiveAnswer>,
     /// See `Ballot::lacks_slot`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_slot: bool,

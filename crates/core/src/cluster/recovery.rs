@@ -199,8 +199,14 @@ impl ClusterState {
 
     /// Like [`Self::is_recovery_candidate`], but also after an operator has ended the wait for the survivors.
     pub fn is_survivor_before_election(&self, member: &MemberName) -> bool {
-        let is_first = self.leader.as_ref().is_some_and(|it| it.incarnation == Incarnation(0));
-        is_first && self.recovery.as_ref().is_some_and(|it| it.survivors.contains(member))
+        self.awaits_first_election()
+            && self.recovery.as_ref().is_some_and(|it| it.survivors.contains(member))
+    }
+
+    /// Whether the cluster was recovered, and has had no leader since.
+    pub fn awaits_first_election(&self) -> bool {
+        self.recovery.is_some()
+            && self.leader.as_ref().is_some_and(|it| it.incarnation == Incarnation(0))
     }
 
     /// Whether the log knows this timeline, or the lost members may have begun it before a recovery.

@@ -109,12 +109,13 @@ pub enum PossibleLoss {
     AllMissingWal,
     /// The operator allows a loss, and `candidate` has the most WAL of the reachable candidates. It lacks this much of
     /// the WAL that is known to exist. The members in `promoted` are on another timeline, which was begun outside Howdah.
-    /// The `donor` has this many of the missing bytes.
+    /// The `donor` has this many of the missing bytes, and the archive has `archived_bytes` of them.
     Known {
         candidate: MemberName,
         bytes: u64,
         promoted: Vec<MemberName>,
         donor: Option<(MemberName, u64)>,
+        archived_bytes: u64,
     },
     /// No standby is synchronous, so the election waits for the leader's ballot.
     NothingWithLeader,

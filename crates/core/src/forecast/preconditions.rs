@@ -387,7 +387,11 @@ impl ClusterView<'_> {
             .filter(|(end, _)| *end > reached)
             .map(|(end, name)| (name.clone(), end.lsn.bytes_since(reached.lsn)));
         let (candidate, bytes) = (candidate.clone(), written.bytes_since(reached.lsn));
-        Some(PossibleLoss::Known { candidate, bytes, promoted, donor })
+        let archived =
+            state.archived_anywhere().filter(|_| state.feature_level >= crate::level::V0_6_0);
+        let archived_bytes = archived.map_or(0, |next| next.lsn.bytes_since(reached.lsn));
+        let bytes = bytes.max(archived_bytes);
+        Some(PossibleLoss::Known { candidate, bytes, promoted, donor, archived_bytes })
     }
 }
 

@@ -162,9 +162,10 @@ impl std::fmt::Display for Action {
                 }
                 if *non_electable { f.write_str(" non-electable") } else { Ok(()) }
             }
-            Action::FetchWal(Fetch { donor, to, .. }) => {
-                write!(f, "fetch WAL from={donor} up to {to}")
+            Action::FetchWal(Fetch { donor: Some(donor), to, .. }) => {
+                write!(f, "fetch WAL from={} up to {to}", donor.name)
             }
+            Action::FetchWal(Fetch { donor: None, .. }) => f.write_str("fetch archived WAL"),
             Action::AddWal(Fetch { to, .. }) => write!(f, "add WAL up to {to}"),
             Action::Kill => f.write_str("kill"),
             Action::Stop => f.write_str("stop"),

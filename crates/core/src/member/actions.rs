@@ -66,7 +66,7 @@ impl Member {
             }
             Action::FetchWal(_) if self.runs(Purpose::Fetch) => {}
             Action::FetchWal(fetch) => {
-                self.fetch.received = None;
+                self.fetch.note_begun(fetch);
                 self.begin(Purpose::Fetch, [Step::Ask(Request::FetchWal(fetch.clone()))]);
             }
             Action::End => self.effects.push(Effect::End(End::Orderly)),

@@ -7,7 +7,6 @@ use super::identity::Change;
 use super::task::{Purpose, Step};
 use super::{Member, replaces_data};
 use crate::cluster::command::{CastBallot, Command, RecordTimeline, TransferLease};
-use crate::cluster::election::fetch::Fetch;
 use crate::cluster::job::Job;
 use crate::ids::{ClusterId, DataId, Epoch, WallTime};
 use crate::member::view::DataView;
@@ -122,6 +121,7 @@ impl Member {
             Step::UseCopy { data_id, keep_old } => self.use_copy(id, data_id, keep_old, &found),
             Step::CastBallot { epoch, ineligible, non_electable } => {
                 let ballot = self.ballot(found, ineligible, non_electable);
+                self.fetch.disk_end_at_vote = self.postgres.cluster().and_then(|it| it.disk_end);
                 let member = self.config.me.clone();
                 self.propose_now(Command::from(CastBallot { epoch, member, ballot, at }))
             }
@@ -265,9 +265,7 @@ impl Member {
                 let following = upstream.map(|upstream| (upstream.leader, upstream.epoch));
                 return self.postgres.started(pid, primary_epoch, following, now);
             }
-            (Request::FetchWal(fetch), Answer::Fetched(to)) => {
-                self.fetch.received = Some(Fetch { to, ..fetch })
-            }
+            (Request::FetchWal(fetch), Answer::Fetched(to)) => self.fetch.note_fetched(fetch, to),
             (Request::Follow(upstream), _) => self.postgres.followed(upstream, now),
             (Request::Promote { epoch, .. }, Answer::Status(status)) => {
                 self.postgres.promoted(epoch, *status, now);

@@ -242,7 +242,7 @@ pub enum Request {
     },
     /// Find the end of the WAL on disk: `Answer::End`.
     FindEnd,
-    /// Get WAL from the donor's agent, check it, and keep it where the server does not read it: `Answer::Fetched`.
+    /// Get WAL from the donor's agent or from the archive, check it, and keep it where the server does not read it: `Answer::Fetched`.
     FetchWal(Fetch),
     /// Add this WAL to that of the stopped server, and flush it to disk.
     AddWal(Fetch),
@@ -386,7 +386,8 @@ pub enum Answer {
         history: Vec<HistoryEntry>,
     },
     History(Vec<HistoryEntry>),
-    /// The end of the valid WAL that has arrived. It is lower than requested if the rest is missing or damaged.
+    /// The end of the valid WAL that has arrived. It is lower than requested if the rest is missing or damaged. If
+    /// the archive has no further WAL, it is the end of the member's own.
     Fetched(Position),
     /// The end of the WAL that recovery needs, if a part of it is missing.
     MissingWal(Option<Lsn>),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::host::{Request, ServerStatus};
 use super::task::Purpose;
 use super::{Identity, Member};
+use crate::cluster::Ballot;
 use crate::cluster::job::Job;
 use crate::cluster::operation::LocalRefusal;
 use crate::cluster::peer::{PeerData, PeerFacts, PeerView, Restart};
@@ -150,6 +151,8 @@ impl Member {
                 candidacy: self.candidacy(&local),
                 offers_wal: self.has_wal_of_cluster(&local),
                 failed_fetches: self.fetch.failed.as_ref().map(|failed| failed.count),
+                replaces_ballot: self.own_ballot().is_some_and(|it| local.has_added_wal_since(it)),
+                archive_answer: self.fetch.archive_answer,
                 restart: match local.activity() {
                     Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
                     _ => local.restart_due.map(|_| Restart::Due),
@@ -165,6 +168,10 @@ impl Member {
                 is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
             },
         }
+    }
+
+    fn own_ballot(&self) -> Option<&Ballot> {
+        self.state.election.as_ref()?.ballots.get(&self.config.me)
     }
 
     pub(super) fn gets_wal_of_source(&self) -> bool {
@@ -196,7 +203,7 @@ impl Member {
         let has_job = self.job().is_some_and(|job| !job.is_short());
         has_job && self.last_failure().is_none_or(|failure| failure.job.is_short())
             || self.postgres.works_on_checkpoint()
-            || self.runs(Purpose::Fetch) && self.fetch.failed.is_none()
+            || self.runs(Purpose::Fetch) && !self.fetch.is_repeated()
             || !is_delayed
                 && self.postgres.catches_up(written, self.now - self.config.timings.target_catch_up)
     }

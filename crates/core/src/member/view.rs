@@ -165,6 +165,20 @@ impl LocalView {
         self.failed.as_ref().is_some_and(|it| it.job == Job::Start && it.count >= 3)
     }
 
+    /// After the promise, only a fetch adds WAL. Its donor may be gone by now, or an earlier agent may have made it.
+    pub fn has_added_wal_since(&self, ballot: &crate::cluster::Ballot) -> bool {
+        let DataView::Cluster(data) = &self.data else { return false };
+        let replayed = match &self.pg {
+            PgView::Running(pg) if !pg.has_upstream => pg.replayed,
+            _ => Lsn(0),
+        };
+        let on_disk = data.disk_end.filter(|end| Some(*end) > self.fetch.disk_end_at_vote);
+        let end = on_disk.map_or(replayed, |end| end.lsn.max(replayed));
+        self.promoted_by_hand.is_none()
+            && ballot.data_id == self.data_id
+            && end > ballot.position.lsn
+    }
+
     /// The job, as others see it. A restart begins with a checkpoint, during which other jobs can run.
     pub fn activity(&self) -> Option<Job> {
         let prepares_restart = self.restart && matches!(self.pg, PgView::Running(_));

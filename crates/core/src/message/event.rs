@@ -81,9 +81,10 @@ impl Event {
             | E::BarrierPassed { .. }
             | E::ReplicationAsynchronous { .. }
             | E::ElectedWithoutQuorum { .. } => self.synchronous(),
-            E::BackupTaskBegun(_) | E::BackupTaskEnded { .. } | E::ArchiveGap { .. } => {
-                self.backups()
-            }
+            E::BackupTaskBegun(_)
+            | E::BackupTaskEnded { .. }
+            | E::ArchiveGap { .. }
+            | E::ArchiveLeftBehind { .. } => self.backups(),
             E::OutageEnded { duration_ms, cause, former } => {
                 let (duration, cause) = (precise_duration(*duration_ms), cause.text(former));
                 format!("{member} accepts writes after an outage of {duration}: {cause}")
@@ -147,6 +148,9 @@ impl Event {
             }
             E::BackupTaskEnded { task, result: Err(why) } => {
                 format!("the {task} on {member} failed: {why}")
+            }
+            E::ArchiveLeftBehind { bytes } => {
+                crate::progress::Step::ArchiveLeftBehind { bytes: *bytes }.to_string()
             }
             E::ArchiveGap { from, to } => format!("the archive lacks the WAL from {from} to {to}"),
             _ => String::new(),

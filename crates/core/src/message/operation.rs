@@ -82,6 +82,12 @@ impl Display for Step {
                 write!(f, "asked {from} to switch over to {to}")
             }
             Self::EpochEndRequested { epoch } => write!(f, "requested the end of epoch {epoch}"),
+            Self::ArchiveLeftBehind { bytes } => write!(
+                f,
+                "the archive has {} of WAL that the new leader could not fetch; to read these commits, run \
+                 `howdah restore --to-dir DIR --at TIME` with a time just before this failover",
+                super::size(*bytes)
+            ),
             Self::RebuildStarted { member } => {
                 write!(f, "{member} replaces its data with a new copy")
             }
@@ -519,7 +525,7 @@ impl Display for PossibleLoss {
             Self::AcknowledgedCommits => f.write_str(
                 "acknowledged commits, because the election may close without the synchronous standbys",
             ),
-            Self::Known { candidate, bytes, promoted, donor } => {
+            Self::Known { candidate, bytes, promoted, donor, archived_bytes } => {
                 write!(
                     f,
                     "{bytes} bytes of WAL that {candidate} lacks, and WAL written after the last lease renewal, \
@@ -527,6 +533,9 @@ impl Display for PossibleLoss {
                 )?;
                 if let Some((donor, bytes)) = donor {
                     write!(f, "; {candidate} first tries to fetch {bytes} of these bytes from {donor}")?;
+                }
+                if *archived_bytes > 0 {
+                    write!(f, "; {candidate} tries to fetch {archived_bytes} of these bytes from the archive")?;
                 }
                 if promoted.is_empty() {
                     return Ok(());

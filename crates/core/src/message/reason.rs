@@ -247,11 +247,11 @@ fn election(reason: &Reason, f: &mut Formatter<'_>) -> Result {
 impl std::fmt::Display for crate::cluster::election::fetch::Fetch {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let Self { candidate, from, donor, to, .. } = self;
-        write!(
-            f,
-            "{candidate} fetches {} of WAL from {donor}",
-            super::size(to.lsn.bytes_since(from.lsn))
-        )
+        let Some(donor) = donor else {
+            return write!(f, "{candidate} fetches the WAL that only the archive has");
+        };
+        let size = super::size(to.lsn.bytes_since(from.lsn));
+        write!(f, "{candidate} fetches {size} of WAL from {}", donor.name)
     }
 }
 

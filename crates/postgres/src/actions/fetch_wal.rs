@@ -35,6 +35,11 @@ fn wal_dir(postgres: &LocalPostgres) -> PathBuf {
     postgres.data_dir().join("pg_wal")
 }
 
+/// The directory for the WAL that is being fetched. [`discard`] removes it.
+pub fn directory(postgres: &LocalPostgres) -> PathBuf {
+    wal_dir(postgres).join(DIRECTORY)
+}
+
 /// On the donor: the bytes of a piece.
 pub async fn open(postgres: &LocalPostgres, piece: &Piece) -> Result<Take<File>, RequestError> {
     let wal_dir = wal_dir(postgres);
@@ -173,6 +178,21 @@ impl Incoming {
         paths.find(|path| path.exists()).unwrap_or_else(|| self.wal_dir().join(self.name(piece)))
     }
 
+    /// Builds the file for a piece from its whole `segment`, which is moved if the piece is all of it.
+    pub async fn take_from(&self, piece: &Piece, segment: &Path) -> Result<(), FileError> {
+        let (size, path) = (self.control.wal_segment_size, self.path(piece));
+        let Range { start, end } = piece.range.clone().unwrap_or_default();
+        if end - start == size {
+            std::fs::rename(segment, &path).context("rename", segment)?;
+            return self.complete(piece, File::open(&path).await.context("open", &path)?).await;
+        }
+        let mut source = File::open(segment).await.context("open", segment)?;
+        source.seek(SeekFrom::Start(start % size)).await.context("read", segment)?;
+        let mut file = self.begin(piece).await?;
+        append(&mut file, source.take(end - start), &path).await?;
+        self.complete(piece, file).await
+    }
+
     /// Fills the rest of a segment with zeros, and flushes the file.
     pub async fn complete(&self, piece: &Piece, mut file: File) -> Result<(), FileError> {
         let size = self.control.wal_segment_size;
@@ -260,7 +280,7 @@ pub async fn check_restart(postgres: &LocalPostgres) -> Result<(), RequestError>
 
 /// Removes the WAL that was fetched, but not added.
 pub async fn discard(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let dir = wal_dir(postgres).join(DIRECTORY);
+    let dir = directory(postgres);
     Ok(crate::spawn_blocking(move || files::remove_tree(&dir)).await??)
 }
 

@@ -18,6 +18,7 @@ pub mod rewind;
 mod rewind_timeline;
 mod side_files;
 pub mod signals;
+pub mod stand_in;
 pub mod stopped;
 pub mod swap;
 

@@ -13,8 +13,9 @@ const TAIL_BYTES: u64 = 256 << 10;
 const SEVERITIES: [&str; 9] =
     ["PANIC", "FATAL", "LOG", "DETAIL", "CONTEXT", "ERROR", "WARNING", "HINT", "STATEMENT"];
 
-/// Fatal errors that end only a session or a connection to another server.
-const OF_SESSIONS: [&str; 13] = [
+/// Fatal errors that end only a session, the archiver, or a connection to another server.
+const OF_SESSIONS: [&str; 14] = [
+    "archive command ",
     "the database system is",
     "terminating ",
     "pg_hba.conf rejects",

@@ -14,6 +14,9 @@ pub(crate) enum Limit {
     WithoutTransfer(Duration),
     /// The process itself only waits for an answer, or is suspended. This limit can change while it runs.
     Asleep(watch::Receiver<Duration>),
+    /// Neither the process nor a descendant runs at all, as on a mount whose server is gone. This also suits a program that
+    /// deletes or flushes files for a long time. The limit can change while it runs.
+    Motionless(watch::Receiver<Duration>),
 }
 
 /// Returns the limit when it is exceeded.
@@ -22,8 +25,9 @@ pub(crate) async fn until_stalled(pid: Option<u32>, limit: Option<Limit>) -> Dur
     let (mut seen, mut since) = (None, Instant::now());
     loop {
         let (limit, counter) = match &limit {
-            Limit::WithoutTransfer(limit) => (*limit, transferred_bytes(pid)),
+            Limit::WithoutTransfer(limit) => (*limit, sum_over_tree(pid, transferred_bytes)),
             Limit::Asleep(limit) => (*limit.borrow(), sleeps(pid)),
+            Limit::Motionless(limit) => (*limit.borrow(), sum_over_tree(pid, activity)),
         };
         // A kernel without these counters proves nothing.
         if counter.is_none() || std::mem::replace(&mut seen, counter) != counter {
@@ -45,12 +49,27 @@ fn sleeps(pid: u32) -> Option<u64> {
 }
 
 fn transferred_bytes(pid: u32) -> Option<u64> {
-    let counters = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-    let own = counters.lines().filter_map(|line| {
-        line.strip_prefix("rchar: ").or(line.strip_prefix("wchar: "))?.parse::<u64>().ok()
-    });
+    sum_of_fields(&format!("/proc/{pid}/io"), ["rchar:", "wchar:"])
+}
+
+fn activity(pid: u32) -> Option<u64> {
+    let names = ["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"];
+    let switches = sum_of_fields(&format!("/proc/{pid}/status"), names).filter(|sum| *sum > 0)?;
+    Some(switches.wrapping_add(transferred_bytes(pid).unwrap_or(0)))
+}
+
+fn sum_of_fields(file: &str, names: [&str; 2]) -> Option<u64> {
+    let text = fs::read_to_string(file).ok()?;
+    let value =
+        |line: &str| names.iter().find_map(|name| line.strip_prefix(name)?.trim().parse().ok());
+    Some(text.lines().filter_map(value).fold(0, u64::wrapping_add))
+}
+
+/// The sum of a counter over the process and its descendants.
+fn sum_over_tree(pid: u32, counter: fn(u32) -> Option<u64>) -> Option<u64> {
+    let own = counter(pid)?;
     let children =
         fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-    let of_children = children.split(' ').filter_map(|it| transferred_bytes(it.parse().ok()?));
-    Some(own.chain(of_children).fold(0, u64::wrapping_add))
+    let of_children = children.split(' ').filter_map(|it| sum_over_tree(it.parse().ok()?, counter));
+    Some(of_children.fold(own, u64::wrapping_add))
 }

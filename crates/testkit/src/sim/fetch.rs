@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::cluster::election::fetch::Fetch;
+use howdah_core::cluster::election::fetch::{Donor, Fetch};
 use howdah_core::level::V0_5_0;
 use howdah_core::member::host::Answer;
 use howdah_core::{BootInstant, ClusterState, MemberName};
@@ -25,10 +25,13 @@ pub(super) struct Donors {
 
 impl Sim {
     pub(super) fn fetch_wal(&mut self, fetch: &Fetch) -> Result {
-        let (donor, own) = (&self.machines[&fetch.donor], &self.machines[&fetch.candidate]);
+        let Some(Donor { name, data_id }) = &fetch.donor else {
+            return self.fetch_archived_wal(fetch);
+        };
+        let (donor, own) = (&self.machines[name], &self.machines[&fetch.candidate]);
         if !donor.connected(self.now)
             || own.is_cut(self.now)
-            || donor.disk.identity.data_id != fetch.donor_data_id
+            || donor.disk.identity.data_id != *data_id
         {
             return Err(refused("the donor is unavailable"));
         }

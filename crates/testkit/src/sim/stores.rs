@@ -4,9 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{BackupCommand, Progress};
-use howdah_core::{BootInstant, Command, Epoch, Lsn, Position, WallTime};
+use howdah_core::cluster::election::fetch::Fetch;
+use howdah_core::member::host::Answer;
+use howdah_core::{BootInstant, Command, Epoch, Lsn, Position, Timeline, WallTime};
 
 use super::Sim;
+use super::requests::{Result, refused};
+use crate::wal::Wal;
 
 const DESTINATIONS: [&str; 3] = ["/a", "/b", "/c"];
 /// The simulated clients fill a segment in about a second.
@@ -26,6 +30,8 @@ pub(super) struct Stores {
     released: BTreeSet<Position>,
     /// Where the first archive has begun.
     first: Option<Lsn>,
+    /// For each timeline, the WAL of the leader that has archived its last segment.
+    contents: BTreeMap<Timeline, Wal>,
 }
 
 impl Sim {
@@ -78,6 +84,34 @@ impl Sim {
         Some(())
     }
 
+    /// A candidate gets the consecutive segments after its own WAL from the stores that work.
+    pub(super) fn fetch_archived_wal(&mut self, fetch: &Fetch) -> Result {
+        let (stores, now) = (&self.stores, self.now);
+        let path = WalPath::current(&self.state.timelines, SEGMENT_BYTES);
+        let path = path.ok_or_else(|| refused("the cluster has no timeline"))?;
+        let working = || {
+            stores.configured.iter().map(|name| &stores.all[name]).filter(|it| it.down_until <= now)
+        };
+        let is_stored =
+            |segment: &Position| working().any(|store| store.segments.contains(segment));
+        let Some(last) = path.segments_from(fetch.from.lsn).take_while(is_stored).last() else {
+            let is_certain = working().count() == stores.configured.len();
+            return if is_certain {
+                Ok(Answer::Fetched(fetch.from))
+            } else {
+                Err(refused("a store is down"))
+            };
+        };
+        let end = Position { lsn: path.after(last).lsn, ..last };
+        let mut wal = stores.contents[&last.timeline].clone();
+        wal.rewind(end);
+        if let Some(machine) = self.machines.get_mut(&fetch.candidate) {
+            machine.disk.fetched = Some(wal);
+        }
+        self.note_situation(&fetch.candidate, "it fetches archived WAL");
+        Ok(Answer::Fetched(end))
+    }
+
     fn next_for_store(
         &mut self,
         name: &'static str,
@@ -112,6 +146,8 @@ impl Sim {
                 .is_some_and(|other| is_up(other) && stores.all[other].segments.contains(&seen));
             if is_in_other || !stores.released.contains(&seen) {
                 self.stores.all.get_mut(name)?.segments.insert(seen);
+                let wal = self.machines[&state.held()?.holder].disk.wal.clone();
+                self.stores.contents.insert(seen.timeline, wal);
             } else {
                 // A new leader can lack more WAL than the standbys, so only the log can limit the gap.
                 let oldest =

@@ -1,7 +1,5 @@
 //! What the survivors and the archive have.
 
-use std::time::Duration;
-
 use howdah_backup::worker::store;
 use howdah_backup::worker::survivor::Archived;
 use howdah_config::backup::BackupConfig;
@@ -12,10 +10,6 @@ use howdah_core::cluster::recovery::Survivor;
 use howdah_core::status::{ClusterView, MemberState, MemberStatus};
 use howdah_core::{ClusterState, MemberName, NodeId, Position, Timeline, WallTime, level};
 use howdah_node::{NodeHandle, clock};
-use tokio::time::timeout;
-
-/// A store that is slower counts as unreachable.
-const STORE_LIMIT: Duration = Duration::from_secs(30);
 
 /// A member that answers.
 pub(super) struct Answering {
@@ -100,7 +94,9 @@ pub(super) async fn archive(
             return FromArchive { warnings: vec![unreadable(&why.0)], ..FromArchive::default() };
         }
     };
-    let (archives, warnings) = read(node, state, stores).await;
+    let lowest =
+        members.iter().filter_map(Answering::with_data).map(|status| status.position).min();
+    let (archives, warnings) = read(node, (state, lowest), stores).await;
     // In a store that has missed a later timeline, the last WAL can be from a former leader.
     let newest = archives.iter().map(Archived::timeline).max();
     let mut best = FromArchive::default();
@@ -112,6 +108,12 @@ pub(super) async fn archive(
     }
     best.timeline =
         archives.iter().map(|archived| archived.highest_timeline).max().unwrap_or_default();
+    let positions = members.iter().filter_map(Answering::with_data).map(|status| status.position);
+    let kept = positions.max().max(best.replayed.map(|(end, _)| end));
+    let gap = archives.iter().find_map(|archived| archived.gap_after(kept?));
+    best.warnings.extend(gap.map(|name| {
+        format!("the archive lacks the segment {name}, so the commits in its later segments cannot be replayed")
+    }));
     best.warnings.extend(warnings);
     best
 }
@@ -119,15 +121,15 @@ pub(super) async fn archive(
 /// The archives that can be read, and a warning for each of the others.
 async fn read(
     node: &NodeHandle,
-    state: &ClusterState,
+    (state, lowest): (&ClusterState, Option<Position>),
     stores: Vec<&BackupConfig>,
 ) -> (Vec<Archived>, Vec<String>) {
     let (mut pending, mut archives, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     for config in &stores {
-        pending.push(timeout(STORE_LIMIT, Archived::read(node, config, state)));
+        pending.push(Archived::read(node, config, (state, lowest)));
     }
     for (answer, config) in futures::future::join_all(pending).await.into_iter().zip(stores) {
-        match answer.map_err(|_| "no answer".to_owned()).and_then(|it| it.map_err(|why| why.0)) {
+        match answer {
             Ok(archived) => archives.push(archived),
             Err(why) => warnings.push(unreadable(&format!("{}: {why}", config.destination))),
         }
@@ -157,8 +159,7 @@ async fn compare(
     };
     let best = statuses().map(|it| it.position).max();
     let replayed = statuses().filter_map(replayable).max().filter(|end| Some(*end) > best);
-    let last_commit =
-        async |end| timeout(STORE_LIMIT, archived.last_commit(node, end)).await.ok()?.ok()?;
+    let last_commit = async |end| archived.last_commit(node, end).await.ok()?;
     let mut found = FromArchive::default();
     if let Some(end) = replayed {
         found.last_commit = last_commit(end).await;

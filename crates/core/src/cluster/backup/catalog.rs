@@ -1,10 +1,11 @@
 //! What the store contains, and what follows from it: the backup for a target, gaps, and retention.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::Target;
 use super::wal::WalPath;
-use crate::ids::{Lsn, Position, WallTime};
+use crate::ids::{Lsn, Position, Timeline, WallTime};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backup {
@@ -41,12 +42,43 @@ pub struct Segments {
 }
 
 impl Segments {
-    pub fn insert(&mut self, segment: Position, segment_size: u64) {
-        let (start, end) =
-            self.last_run_from(segment).filter(|(_, end)| *end >= segment.lsn).unzip();
-        let next = Lsn(segment.lsn.0.saturating_add(segment_size)).max(end.unwrap_or_default());
-        let end = self.runs.remove(&Position { lsn: next, ..segment }).unwrap_or(next);
-        self.runs.insert(start.unwrap_or(segment), end);
+    /// Adds one segment, or several consecutive ones of which none is there yet.
+    pub fn insert(&mut self, first: Position, bytes: u64) {
+        let (start, end) = self.last_run_from(first).filter(|(_, end)| *end >= first.lsn).unzip();
+        let next = Lsn(first.lsn.0.saturating_add(bytes)).max(end.unwrap_or_default());
+        let end = self.runs.remove(&Position { lsn: next, ..first }).unwrap_or(next);
+        self.runs.insert(start.unwrap_or(first), end);
+    }
+
+    pub fn remove(&mut self, segment: Position, segment_size: u64) {
+        let run = self.last_run_from(segment).filter(|(_, end)| *end > segment.lsn);
+        let Some((start, end)) = run else { return };
+        self.runs.remove(&start);
+        let next = Position { lsn: Lsn(segment.lsn.0.saturating_add(segment_size)), ..segment };
+        let parts = [(start, segment.lsn), (next, end)];
+        self.runs.extend(parts.into_iter().filter(|(start, end)| start.lsn < *end));
+    }
+
+    pub fn contains(&self, segment: Position) -> bool {
+        self.last_run_from(segment).is_some_and(|(_, end)| end > segment.lsn)
+    }
+
+    /// The first of these segments in `range` that `other` lacks.
+    pub fn first_missing_in(&self, other: &Self, range: &Range<Position>) -> Option<Position> {
+        self.runs.iter().find_map(|(start, end)| {
+            let mut segment = range.start.max(*start);
+            if let Some((_, covered)) = other.last_run_from(segment) {
+                segment.lsn = segment.lsn.max(covered);
+            }
+            let is_in_run = segment.timeline == start.timeline && segment.lsn < *end;
+            (is_in_run && segment < range.end).then_some(segment)
+        })
+    }
+
+    /// Whether a segment of this timeline ends after `lsn`.
+    pub fn continue_after(&self, timeline: Timeline, lsn: Lsn) -> bool {
+        self.last_run_from(Position { timeline, lsn: Lsn(u64::MAX) })
+            .is_some_and(|(_, end)| end > lsn)
     }
 
     /// The last run on this timeline that begins at the position or before it.
@@ -60,7 +92,10 @@ impl Segments {
 pub struct Catalog {
     /// Oldest first.
     pub backups: Vec<Backup>,
+    /// Without the damaged ones.
     pub segments: Segments,
+    /// The segments that the last verification could not read.
+    pub damaged: BTreeSet<Position>,
     /// `Archive::next` from before the listing. Later segments are stored in parallel, and may appear in any order.
     pub archived_until: Option<Position>,
 }
@@ -89,7 +124,7 @@ impl Catalog {
         let is_gap = match self.archived_until.filter(|it| path.segment(it.lsn) == *it) {
             Some(until) => missing.lsn < until.lsn,
             None => self.segments.runs.iter().any(is_later),
-        };
+        } || self.damaged.contains(&missing);
         Reach { end: missing.lsn, gap: is_gap.then_some(missing) }
     }
 
@@ -167,7 +202,7 @@ mod tests {
         let mut segments = Segments::default();
         let all = path().segments_from(Lsn(100)).take(7).chain(abandoned).collect::<Vec<_>>();
         all.into_iter().filter(|it| !lost.contains(it)).for_each(|it| segments.insert(it, 100));
-        Catalog { backups: backups.map(backup).into(), segments, archived_until: None }
+        Catalog { backups: backups.map(backup).into(), segments, ..Catalog::default() }
     }
 
     fn catalog() -> Catalog {
@@ -216,6 +251,24 @@ mod tests {
         }
         segments.insert(at(3, 600), 100);
         assert_eq!(segments.runs, [(at(2, 0), Lsn(600)), (at(3, 600), Lsn(700))].into());
+    }
+
+    #[test]
+    fn two_stores_are_compared_within_a_range_of_segments() {
+        let (all, range) = (catalog().segments, at(4, 300)..at(5, 700));
+        for (lost, missing) in [
+            (at(1, 900), None),
+            (at(4, 200), None),
+            (at(4, 300), Some(at(4, 300))),
+            (at(5, 600), Some(at(5, 600))),
+            (at(5, 700), None),
+        ] {
+            let mut other = all.clone();
+            other.remove(lost, 100);
+            assert_eq!(other, catalog_without(&[lost]).segments);
+            assert_eq!(all.first_missing_in(&other, &range), missing, "{lost}");
+            assert_eq!(other.first_missing_in(&all, &range), None);
+        }
     }
 
     #[test]

@@ -82,7 +82,10 @@ pub struct Archive {
     /// How often a member has asked the leader to commit and to archive its current segment, and how often it has.
     pub flushes_asked: u64,
     pub flushes_done: u64,
+    /// The result of the last complete listing of the store; 0 if no time can be restored.
     pub recoverable_since: Option<WallTime>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<stores::Retention>,
     /// The last scheduled times for which a backup and a drill have begun.
     pub backup_slot: WallTime,
     pub drill_slot: WallTime,
@@ -141,7 +144,7 @@ pub struct RestorePlan {
     pub timeline: Timeline,
     /// The recovery must at least get to the segment that begins here.
     pub must_reach: Lsn,
-    /// The restore fails if the other store has later WAL than its own.
+    /// The restore fails unless it replays all WAL that a store has received.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_all_wal: bool,
 }
@@ -264,6 +267,17 @@ pub enum BackupCommand {
         store: Option<String>,
         at: WallTime,
     },
+    /// The leader has compared the store with the log.
+    Checked {
+        epoch: Epoch,
+        destination: String,
+        recoverable_since: WallTime,
+    },
+    SetRetention {
+        epoch: Epoch,
+        destination: String,
+        retention: stores::Retention,
+    },
     AskFlush,
     Flushed {
         asked: u64,
@@ -302,6 +316,7 @@ levels!(enum BackupCommand {
     ],
     V0_3_0: [Relocate],
     V0_5_0: [Close, AvoidTimeline],
+    V0_6_0: [Checked, SetRetention],
 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -369,6 +384,10 @@ pub enum BackupProblem {
     /// The store has lost this segment, which follows the newest good backup.
     SegmentMissing(String),
     NoGoodBackup,
+    /// The store lacks the history file of this timeline of the cluster.
+    HistoryMissing(Timeline),
+    /// In the store, this timeline of the cluster begins at another position.
+    HistoryDiffers(Timeline),
     /// The last backup of this member's data has found pages with an invalid checksum.
     DamagedPages {
         member: MemberName,

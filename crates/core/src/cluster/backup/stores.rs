@@ -74,7 +74,24 @@ impl Backups {
     }
 }
 
+/// The retention of a store, and the two settings from which it has resulted, in seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    pub period_s: u64,
+    /// What the members' files say about this store.
+    pub in_file_s: u64,
+    pub cluster_wide_s: Option<u64>,
+}
+
 impl Archive {
+    /// The retention that applies if the configuration asks for this one. The cluster-wide value overrides only one of the two
+    /// sections, so the same settings give another period when the sections are exchanged. That must not shorten it.
+    pub fn retention_for(&self, configured: Retention) -> Retention {
+        let settings = |retention: Retention| (retention.in_file_s, retention.cluster_wide_s);
+        let earlier = self.retention.filter(|earlier| settings(*earlier) == settings(configured));
+        earlier.filter(|earlier| earlier.period_s > configured.period_s).unwrap_or(configured)
+    }
+
     /// The number of complete segments before `end` that this archive lacks.
     pub fn segments_until(&self, end: Lsn) -> u64 {
         end.bytes_since(self.next.lsn) / self.segment_size
@@ -102,6 +119,15 @@ impl ClusterState {
     /// The first segment of the cluster's present history that all archives lack.
     pub fn archived_anywhere(&self) -> Option<Position> {
         self.backups.archives().map(|archive| self.archived_in(archive)).max()
+    }
+
+    /// How much of the WAL before `next`, an earlier position of the archive, is not part of the present history. The rest of
+    /// the last segment does not count, because it has no complete record if a candidate has fetched it.
+    pub fn bytes_left_behind(&self, next: Position) -> Option<u64> {
+        let segment_size = self.backups.archive.as_ref()?.segment_size;
+        let last = Position { lsn: Lsn(next.lsn.0.checked_sub(segment_size)?), ..next };
+        let fork = self.timelines.last_on_chain(next, &[]).filter(|fork| *fork <= last)?;
+        Some(next.lsn.bytes_since(fork.lsn))
     }
 
     /// Whether the archive in this store lacks WAL that the other one has.

@@ -64,6 +64,17 @@ impl WalPath {
         ancestor.map(|it| it.end).or((timeline == self.timeline).then_some(Lsn(u64::MAX)))
     }
 
+    /// The same history until `timeline` ends; `None` if that is not a part of it.
+    pub fn up_to(&self, timeline: Timeline) -> Option<Self> {
+        let ancestors = self.ancestors.iter().copied().filter(|it| it.timeline < timeline);
+        self.end_of(timeline).map(|_| Self { ancestors: ancestors.collect(), timeline, ..*self })
+    }
+
+    /// Oldest first.
+    pub fn timelines(&self) -> impl DoubleEndedIterator<Item = Timeline> + '_ {
+        self.ancestors.iter().map(|it| it.timeline).chain([self.timeline])
+    }
+
     pub fn contains(&self, position: Position) -> bool {
         self.end_of(position.timeline).is_some_and(|end| position.lsn <= end)
     }

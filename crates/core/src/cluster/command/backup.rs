@@ -48,11 +48,19 @@ impl Apply for BackupCommand {
                 stores::avoid_timeline(state, timeline);
             }
             BackupCommand::Archived { epoch, seen, next, how, store, at } => {
-                if let Some(gap) =
+                if let Some(event) =
                     stores::advance(state, (epoch, store.as_deref()), seen..next, how, at)?
                 {
-                    entry.record(state, at, &MemberName::default(), gap);
+                    entry.record(state, at, &MemberName::default(), event);
                 }
+            }
+            BackupCommand::Checked { epoch, destination, recoverable_since } => {
+                held_record(state, epoch)?;
+                archive(state, Some(&destination))?.recoverable_since = Some(recoverable_since);
+            }
+            BackupCommand::SetRetention { epoch, destination, retention } => {
+                held_record(state, epoch)?;
+                archive(state, Some(&destination))?.retention = Some(retention);
             }
             BackupCommand::AskFlush => {
                 let asked = archive(state, None)?.flushes_asked.saturating_add(1);

@@ -1,13 +1,15 @@
-//! Whether an election has a better result if a candidate first fetches WAL from another member, the donor
-//! (docs/protocol.md, "Fetching WAL").
+//! Whether an election has a better result if a candidate first fetches WAL from another member, the donor, or
+//! from the archive (docs/protocol.md, "Fetching WAL").
 //!
 //! The count does not know of fetches: the candidate only replaces its ballot afterwards.
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Count, count, written_outside};
+use crate::cluster::backup::Archive;
 use crate::cluster::{Ballot, ClusterState, Election, Rejection, Verdict};
 use crate::ids::{DataId, MemberName, Position};
 
@@ -16,12 +18,32 @@ use crate::ids::{DataId, MemberName, Position};
 pub struct Fetch {
     pub candidate: MemberName,
     pub from: Position,
-    pub donor: MemberName,
-    /// The donor refuses if it has other data by now.
-    pub donor_data_id: DataId,
+    /// `None` for the archive.
+    #[serde(flatten)]
+    pub donor: Option<Donor>,
+    /// The end of the archive is unknown until its WAL has arrived, so this is then the highest possible position.
     pub to: Position,
     /// The election can close without it, so it must not endanger a server that runs.
     pub is_optional: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Donor {
+    #[serde(rename = "donor")]
+    pub name: MemberName,
+    /// The donor refuses if it has other data by now.
+    #[serde(rename = "donor_data_id")]
+    pub data_id: DataId,
+}
+
+/// What has become of a candidate's question to the archive in the open election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ArchiveAnswer {
+    Failed,
+    /// An attempt has failed, and another one is running.
+    Retrying,
+    /// The candidate has all WAL of the archive.
+    Exhausted,
 }
 
 /// Whether more WAL could change the result. It never replaces a missing ballot.
@@ -64,6 +86,14 @@ fn is_of_cluster(state: &ClusterState, ballot: &Ballot) -> bool {
 }
 
 impl Fetch {
+    /// For how long this store may show no progress. An automatic failover waits only briefly for a store in which the log
+    /// knows of no later WAL.
+    pub fn silence_limit(&self, state: &ClusterState, archive: &Archive) -> Duration {
+        let timings = state.settings.timings();
+        let has_more = state.archived_in(archive).lsn > self.from.lsn;
+        if self.is_optional && !has_more { timings.window } else { timings.donor_silence }
+    }
+
     /// Whether the candidate would win afterwards, and that is better than the `present` result. If the ballots
     /// `are_conclusive`, the present winner has all acknowledged commits, so more WAL is no reason to delay it.
     pub(crate) fn improves(

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::fetch;
+use super::{archive, fetch};
 use crate::cluster::command::{CloseElection, Command, Rejection};
 use crate::cluster::election::{Count, count};
 use crate::cluster::eligibility::{Evidence, why_ineligible};
@@ -39,7 +39,8 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
     if let Some(awaited) = awaited_for_its_wal(view, open, &count) {
         return awaits(awaited);
     }
-    if let Some(decision) = fetch::decide(view, open, &count) {
+    let from_donor = fetch::decide(view, open, &count);
+    if let Some(decision) = from_donor.or_else(|| archive::decide(view, open, &count)) {
         return decision;
     }
     let winner = match &count.winner {
@@ -233,12 +234,8 @@ fn awaited_for_its_wal<'a>(
         has_more.then_some(start_limit.max(window)).max(may_get_more)
     };
     // A candidate that has added fetched WAL replaces its ballot only when its server has started again.
-    let has_outdated_ballot = |name: &&MemberName| {
-        let peer = view.recent_peer(name).filter(|peer| !peer.running);
-        peer.zip(open.ballots.get(*name)).is_some_and(|(peer, ballot)| {
-            ballot.ineligible.is_none() && peer.position > ballot.position
-        })
-    };
+    let has_outdated_ballot =
+        |name: &&MemberName| view.recent_peer(name).is_some_and(|peer| peer.facts.replaces_ballot);
     let outdated = state.members.keys().filter(has_outdated_ballot);
     without_ballot(view, open).chain(outdated).find_map(|name| {
         let is_deposed = open.reason == OpenReason::Operator && open.former.as_ref() == Some(name);

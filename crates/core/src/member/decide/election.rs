@@ -7,7 +7,7 @@ use super::{authority, closing, cut_off, sync};
 use crate::cluster::command::{Command, OpenElection};
 use crate::cluster::event::ReleaseReason;
 use crate::cluster::job::Job;
-use crate::cluster::{Ballot, Election, Ineligible, LeaseState, OpenReason};
+use crate::cluster::{Election, Ineligible, LeaseState, OpenReason};
 use crate::ids::{BootInstant, WallTime};
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;
@@ -164,7 +164,7 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     // After a successful start, a ballot that states that PostgreSQL cannot be started is replaced.
     let ineligible = cannot_start.then_some(Ineligible::CannotStart);
     let ineligible = ineligible.or(view.local.promoted_by_hand.map(Ineligible::UnknownTimeline));
-    let current = own_ballot.filter(|ballot| !has_fetched_since(view, ballot));
+    let current = own_ballot.filter(|ballot| !view.local.has_added_wal_since(ballot));
     if current.is_some_and(|ballot| ballot.ineligible.is_some() == ineligible.is_some()) {
         return None;
     }
@@ -173,12 +173,6 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     }
     let vote = Action::Vote { epoch: open.epoch, ineligible, non_electable };
     Some(Decision::act(vote, Reason::Votes(open.epoch)))
-}
-
-/// After the promise, only a fetch adds WAL. Its donor may be gone by now, or an earlier agent may have made it.
-fn has_fetched_since(view: &View<'_>, ballot: &Ballot) -> bool {
-    view.local.promoted_by_hand.is_none()
-        && matches!(&view.local.pg, PgView::Running(pg) if !pg.has_upstream && pg.replayed > ballot.position.lsn)
 }
 
 /// Whether all other members have voted. The former leader then need not wait any longer.

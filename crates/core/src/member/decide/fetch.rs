@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{closing, pause_after};
 use crate::cluster::election::Count;
-use crate::cluster::election::fetch::{Fetch, candidates, may_help};
+use crate::cluster::election::fetch::{Donor, Fetch, candidates, may_help};
 use crate::cluster::job::Job;
 use crate::cluster::peer::PeerData;
 use crate::cluster::{Election, Ineligible, Verdict};
@@ -49,7 +49,8 @@ pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<
         Some(fetch) if failures(view, &fetch.candidate) >= ATTEMPTS => return None,
         Some(fetch) => Decision::wait(Reason::AwaitsWal { fetch: Box::new(fetch), need }),
         None if awaits_ballots && count.winner.is_ok() => {
-            Decision::wait(Reason::ElectionAwaits(choose(view, open, count, &provisional)?.donor))
+            let donor = choose(view, open, count, &provisional)?.donor?;
+            Decision::wait(Reason::ElectionAwaits(donor.name))
         }
         None => return None,
     };
@@ -109,7 +110,7 @@ fn offers<'a>(view: &View<'a>, open: &Election, count: &Count) -> Vec<Offer<'a>>
 }
 
 /// Whether the member is reachable, and still has this data.
-fn is_available(view: &View<'_>, name: &MemberName, data_id: DataId) -> bool {
+pub(super) fn is_available(view: &View<'_>, name: &MemberName, data_id: DataId) -> bool {
     if *name == view.me {
         return view.local.data_id == data_id && matches!(view.local.data, DataView::Cluster(_));
     }
@@ -140,8 +141,7 @@ fn choose(view: &View<'_>, open: &Election, count: &Count, offers: &[Offer<'_>])
         let fetches = offers.iter().map(|offer| Fetch {
             candidate: candidate.member.clone(),
             from: candidate.position,
-            donor: offer.donor.clone(),
-            donor_data_id: offer.data_id,
+            donor: Some(Donor { name: offer.donor.clone(), data_id: offer.data_id }),
             to: offer.end,
             is_optional: need(view, open, count) == Need::BetterResult,
         });
@@ -154,7 +154,7 @@ fn choose(view: &View<'_>, open: &Election, count: &Count, offers: &[Offer<'_>])
 }
 
 /// PostgreSQL continues to run while the WAL arrives, so a fetch that is given up does not delay its promotion.
-fn carry_out(view: &View<'_>, open: &Election, fetch: Fetch, need: Need) -> Decision {
+pub(super) fn carry_out(view: &View<'_>, open: &Election, fetch: Fetch, need: Need) -> Decision {
     let (local, reason) = (&view.local, Reason::AwaitsWal { fetch: Box::new(fetch.clone()), need });
     if !matches!(local.pg, PgView::Running(_)) {
         return Decision::wait(reason);
@@ -171,13 +171,14 @@ fn carry_out(view: &View<'_>, open: &Election, fetch: Fetch, need: Need) -> Deci
     if let Some(received) = received {
         return Decision::act(Action::AddWal(received.clone()), reason);
     }
-    let retry =
-        local.fetch.failed.as_ref().map(|failed| (failed, failed.at + pause_after(failed.count)));
-    match retry.filter(|(_, again)| view.now < *again) {
-        Some((failed, again)) => {
-            Decision::wait(Reason::Retrying { job: Job::AddWal, cause: failed.why.clone() })
-                .until(again)
-        }
-        None => Decision::act(Action::FetchWal(fetch), reason),
+    let is_from_archive = fetch.donor.is_none();
+    let failed = if is_from_archive { &local.fetch.archive_failed } else { &local.fetch.failed };
+    let Some(failed) = failed else { return Decision::act(Action::FetchWal(fetch), reason) };
+    let again = failed.at + pause_after(failed.count);
+    let retrying = Reason::Retrying { job: Job::AddWal, cause: failed.why.clone() };
+    if view.now < again {
+        return Decision::wait(retrying).until(again);
     }
+    // A store that hangs fails slowly, and the operator must see the cause meanwhile.
+    Decision::act(Action::FetchWal(fetch), if is_from_archive { retrying } else { reason })
 }

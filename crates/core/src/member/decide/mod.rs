@@ -5,6 +5,7 @@
 //! No decision makes PostgreSQL writable without a lease that this process has renewed. Only one job runs at
 //! a time, but `Kill` can interrupt it. Renewals and checkpoints are not jobs, and can accompany any decision.
 
+mod archive;
 mod authority;
 mod bootstrap;
 mod checkpoint;

@@ -750,8 +750,19 @@ problems! {
             "find out what has removed them, and run `howdah backup run --full`"
         }
         SegmentMissing = "segment_missing", Error, Problem::Backup(Backup::SegmentMissing(name)) => {
-            "the store has lost the segment {name}, so later commits cannot be restored",
+            "the store has lost the segment {name}, or it is damaged, so later commits cannot be restored",
             "find out what has removed it, and run `howdah backup run --full`"
+        }
+        /// The leader stores the file again as soon as the store accepts it.
+        HistoryMissing = "history_missing", Error, Problem::Backup(Backup::HistoryMissing(timeline)) => {
+            "the store has lost the history file of timeline {timeline}, so later commits cannot be restored",
+            "find out what has removed it, and check that the store accepts writes"
+        }
+        /// The machines were reset to a snapshot, and have used the number again.
+        HistoryDiffers = "history_differs", Error, Problem::Backup(Backup::HistoryDiffers(timeline)) => {
+            "timeline {timeline} in the store is not that of this cluster, so a restore would return other data",
+            "begin a new timeline with `howdah switchover` or, on a single server, with `howdah fence` and `howdah unfence`; \
+             then run `howdah backup run --full`"
         }
         NoGoodBackup = "no_good_backup", Error, Problem::Backup(Backup::NoGoodBackup) => {
             "the store has no good backup of this cluster",
@@ -772,6 +783,10 @@ problems! {
             "the last restore drill failed ({cause})",
             "check the store, and that a member has space for a second copy of the data; if files are damaged, run \
              `howdah backup run --full`; then run `howdah backup drill`"
+        }
+        ExpiryFailed = "expiry_failed", Warning, Problem::Backup(Backup::Failed { task: Task::Expire, cause }) => {
+            "cannot remove expired backups, so the store keeps growing ({cause})",
+            "check that the members may delete files in the store, and then run `howdah backup expire`"
         }
         BackupFailed = "backup_failed", Error, Problem::Backup(Backup::Failed { task: backup, cause }) => {
             "the last {backup} failed ({cause})",

@@ -175,7 +175,7 @@ impl ClusterView<'_> {
                     Level::Info,
                 )
             }));
-            facts.extend(archive.recoverable_since.map(|since| {
+            facts.extend(archive.recoverable_since.filter(|since| since.0 > 0).map(|since| {
                 fact(
                     "Recoverable",
                     format!("any moment of the last {}", duration(now.since(since))),

@@ -493,6 +493,7 @@ pub enum Detector {
     Recoverability,
     DamagedPages,
     Verification,
+    Expiry,
     Drill,
     BackupKey,
     Recovery,

@@ -53,6 +53,11 @@ fn only_damage_to_the_data_is_blamed_on_the_data() {
             Some(("TimeZone", false)),
         ),
         (
+            "FATAL:  could not write to file: No space left\nFATAL:  archive command was terminated by signal 3: Quit",
+            false,
+            Some(("No space left", false)),
+        ),
+        (
             "FATAL:  could not access status of transaction 7\nDETAIL:  Could not write: No space left on device.",
             false,
             Some(("No space left", false)),

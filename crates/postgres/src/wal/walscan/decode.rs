@@ -36,6 +36,10 @@ pub enum Meaning {
     Checkpoint {
         redo: Lsn,
     },
+    /// A promotion, which begins a timeline.
+    EndOfRecovery {
+        at_micros: u64,
+    },
     RestorePoint {
         name: Vec<u8>,
     },
@@ -74,15 +78,15 @@ pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<M
     rest.skip_to_main_data()?;
     Some(match (header[17], info) {
         (XLOG, 0x00 | 0x10) => Meaning::Checkpoint { redo: Lsn(rest.u64()?) },
+        (XLOG, 0x90) => Meaning::EndOfRecovery { at_micros: rest.time()? },
         (XLOG, 0x60) => {
             Meaning::Limits([rest.u32()?, rest.u32()?, rest.u32()?, rest.u32()?, rest.u32()?])
         }
         (XLOG, 0x70) => Meaning::RestorePoint { name: rest.skip(8)?.text().to_vec() },
         (TRANSACTION, 0x10 | 0x90) => Meaning::Prepare { xid: u32_at(header, 4) },
         (TRANSACTION, _) if [0x00, 0x20, 0x30, 0x40].contains(&(info & 0x70)) => {
-            let at = rest.u64()?.cast_signed().saturating_add(EPOCH_MICROS);
             Meaning::TransactionEnd {
-                at_micros: u64::try_from(at).unwrap_or(0),
+                at_micros: rest.time()?,
                 is_commit: matches!(info & 0x70, 0x00 | 0x30),
                 prepared: (info & 0x80 != 0).then(|| prepared_xid(rest, major)).flatten(),
             }
@@ -142,6 +146,11 @@ impl<'a> Bytes<'a> {
 
     fn u64(&mut self) -> Option<u64> {
         self.take().map(u64::from_le_bytes)
+    }
+
+    /// In microseconds since 1970.
+    fn time(&mut self) -> Option<u64> {
+        Some(u64::try_from(self.u64()?.cast_signed().saturating_add(EPOCH_MICROS)).unwrap_or(0))
     }
 
     fn text(&self) -> &'a [u8] {

@@ -8,6 +8,7 @@ use crate::cluster::backup::{Archive, BackupConflict, Backups, Progress, Run};
 use crate::cluster::recovery::TIMELINES_SKIPPED;
 use crate::cluster::{ClusterState, EventDetail, Rejection};
 use crate::ids::{Epoch, Position, Timeline, WallTime};
+use crate::level::V0_6_0;
 
 const OUTDATED: Rejection = Rejection::Backup(BackupConflict::Outdated);
 /// Each skipped number needs a history file, so a stray file with an absurd number must not be followed.
@@ -32,6 +33,7 @@ pub(super) fn opened(
         flushes_asked: 0,
         flushes_done: 0,
         recoverable_since: None,
+        retention: None,
         backup_slot: at,
         drill_slot: at,
     }
@@ -103,7 +105,7 @@ pub(super) fn relocate(
     Ok(())
 }
 
-/// Returns the event for a gap.
+/// Returns the event for a gap, or for WAL that a failover has left behind.
 pub(super) fn advance(
     state: &mut ClusterState,
     (epoch, store): (Epoch, Option<&str>),
@@ -115,6 +117,9 @@ pub(super) fn advance(
     let is_current = epoch == state.epoch();
     let ahead =
         state.archived_anywhere().filter(|ahead| *ahead > seen && state.backups.has_two_stores());
+    let is_foremost = state.backups.foremost().is_some_and(|archive| archive.next == seen);
+    let goes_back = is_foremost && next.lsn < seen.lsn && state.feature_level >= V0_6_0;
+    let left_behind = goes_back.then(|| state.bytes_left_behind(seen)).flatten();
     let archive = archive(state, store)?;
     if !is_current || archive.next != seen {
         return Err(OUTDATED);
@@ -129,7 +134,7 @@ pub(super) fn advance(
     if next.lsn > seen.lsn {
         archive.archived_at = at;
     }
-    Ok(None)
+    Ok(left_behind.map(|bytes| EventDetail::ArchiveLeftBehind { bytes }))
 }
 
 /// The copy may still run and fail over, so the numbers after its timeline are skipped, too.

@@ -277,3 +277,21 @@ fn the_cluster_never_uses_the_number_of_a_foreign_timeline() {
         [false, true, true, false]
     );
 }
+
+#[test]
+fn the_retention_of_a_store_becomes_shorter_only_if_a_setting_changes() {
+    use crate::cluster::backup::stores::Retention;
+
+    let mut state = cluster();
+    let retention = Retention { period_s: 90, in_file_s: 90, cluster_wide_s: Some(2) };
+    let set =
+        BackupCommand::SetRetention { epoch: Epoch(1), destination: "/b".to_owned(), retention };
+    assert_eq!(apply(&mut state, set), None);
+    for (period_s, in_file_s, cluster_wide_s, expected_s) in
+        [(2, 90, 2, 90), (3, 90, 3, 3), (30, 30, 2, 30)]
+    {
+        let configured = Retention { period_s, in_file_s, cluster_wide_s: Some(cluster_wide_s) };
+        let archive = state.backups.archive.as_ref().unwrap();
+        assert_eq!(archive.retention_for(configured).period_s, expected_s);
+    }
+}

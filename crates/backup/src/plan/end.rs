@@ -1,0 +1,126 @@
+//! Finds the place in the archived WAL at which a recovery will end.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, RangeInclusive};
+
+use howdah_core::Lsn;
+use howdah_core::cluster::backup::Target;
+use howdah_core::cluster::backup::wal::WalPath;
+
+use super::reader::{Reader, Sample};
+use crate::{Engine, Result};
+
+/// At most this many consecutive segments are read to find a commit.
+const SEARCHED: u64 = 16;
+
+#[derive(Clone, Copy, Debug)]
+pub struct End {
+    /// The number of the last segment that the recovery needs.
+    pub segment: u64,
+    /// The time and the position of the last commit that it replays; `None` if that was not found.
+    pub last_commit: Option<(u64, Lsn)>,
+    /// The record at which it stops, if the WAL reaches the target.
+    pub stop: Option<Lsn>,
+    /// The WAL is known to end before the target.
+    pub falls_short: bool,
+}
+
+/// `numbers` are those of the segments from the start of the backup to the first gap, or to the end of the archive.
+pub(super) async fn find(
+    reader: &Reader<'_, impl Engine>,
+    (path, target): (&WalPath, &Target),
+    numbers: RangeInclusive<u64>,
+) -> Result<End> {
+    let (first, last) = numbers.clone().into_inner();
+    let mut end = End { segment: last, last_commit: None, stop: None, falls_short: false };
+    match target {
+        Target::Name(_) => return find_restore_point(reader, (path, target), numbers).await,
+        Target::Latest => {}
+        Target::Lsn(lsn) => end.segment = (lsn.0 / path.segment_size).clamp(first, last),
+        Target::Time(_) => {
+            let mut search = Search { reader, path, target, known: BTreeMap::new() };
+            end.segment = search.bisect(first, last).await;
+            // The target can be before a damaged segment.
+            let mut needed =
+                search.known.into_iter().take_while(|(number, _)| *number <= end.segment);
+            needed.try_for_each(|(_, sample)| sample.map(drop))?;
+        }
+    }
+    let lowest = first.max(end.segment.saturating_sub(SEARCHED - 1));
+    let visit = |_, sample: Sample| {
+        (end.stop, end.last_commit) = (sample.stop.or(end.stop), sample.last_commit);
+        if end.last_commit.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    reader.backwards((path, target), (lowest..=end.segment, 1), visit).await?;
+    end.falls_short = match target {
+        Target::Lsn(lsn) => lsn.0 / path.segment_size > last,
+        Target::Time(_) => {
+            end.stop.is_none()
+                && end.segment == last
+                && (end.last_commit.is_some() || lowest == first)
+        }
+        Target::Name(_) | Target::Latest => false,
+    };
+    Ok(end)
+}
+
+/// A restore point is usually recent, so the search begins at the end. PostgreSQL stops at the first one with this name, so the
+/// last commit remains unknown.
+async fn find_restore_point(
+    reader: &Reader<'_, impl Engine>,
+    wanted: (&WalPath, &Target),
+    numbers: RangeInclusive<u64>,
+) -> Result<End> {
+    let mut end = End { segment: *numbers.end(), last_commit: None, stop: None, falls_short: true };
+    let visit = |segment, sample: Sample| {
+        if sample.stop.is_none() {
+            return ControlFlow::Continue(());
+        }
+        end = End { segment, stop: sample.stop, falls_short: false, ..end };
+        ControlFlow::Break(())
+    };
+    reader.backwards(wanted, (numbers, reader.site.jobs), visit).await?;
+    Ok(end)
+}
+
+/// Reads each segment at most once.
+struct Search<'a, E> {
+    reader: &'a Reader<'a, E>,
+    path: &'a WalPath,
+    target: &'a Target,
+    known: BTreeMap<u64, Result<Sample>>,
+}
+
+impl<E: Engine> Search<'_, E> {
+    /// Whether the segment passes the target; `None` if no transaction ends in it, or if it cannot be read.
+    async fn passes(&mut self, number: u64) -> Option<bool> {
+        if !self.known.contains_key(&number) {
+            self.known.insert(number, self.reader.sample(self.path, number, self.target).await);
+        }
+        let sample = self.known[&number].as_ref().ok()?;
+        sample.has_times.then_some(sample.stop.is_some())
+    }
+
+    /// The first segment with a transaction that ends after the target; `high` if there is none.
+    async fn bisect(&mut self, mut low: u64, mut high: u64) -> u64 {
+        let mut found = high;
+        while low <= high {
+            let middle = low.midpoint(high);
+            // A long transaction can fill many segments.
+            let mut number = middle;
+            while number < high.min(middle + SEARCHED) && self.passes(number).await.is_none() {
+                number += 1;
+            }
+            let passes = self.passes(number).await;
+            if passes == Some(true) {
+                found = number;
+            }
+            match middle.checked_sub(1) {
+                _ if passes == Some(false) => low = number + 1,
+                Some(before) if passes == Some(true) || number == high => high = before,
+                _ => low = number + 1,
+            }
+        }
+        found
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads single segments of the archive for the plan of a restore.
+
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, RangeInclusive};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt as _;
+use howdah_core::cluster::backup::Target;
+use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::{HistoryEntry, Lsn};
+use howdah_postgres::control::ControlData;
+use howdah_postgres::files::{self, IoContext as _};
+use howdah_postgres::stand_in;
+use howdah_postgres::walscan::{Meaning, Record};
+
+use crate::recovery::{Site, stops_before, working_segments};
+use crate::{BackupError, Contents, Engine, Result, file_name, free_bytes, wal, work_dir};
+
+/// What a single segment says about a restore to a target.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sample {
+    /// A transaction ends in it.
+    pub has_times: bool,
+    /// The record at which the recovery stops.
+    pub stop: Option<Lsn>,
+    /// The time and the position of the last commit before the target.
+    pub last_commit: Option<(u64, Lsn)>,
+    /// The lowest and the highest new page of each relation.
+    pub new_pages: BTreeMap<[u32; 3], (u32, u32)>,
+    pub records: u32,
+    pub used_bytes: u64,
+    pub fetch_time: Duration,
+}
+
+impl Sample {
+    fn add(&mut self, record: &Record, target: &Target, segment: Lsn) {
+        self.has_times |= matches!(record.meaning, Meaning::TransactionEnd { .. });
+        let is_named = matches!((&record.meaning, target),
+            (Meaning::RestorePoint { name }, Target::Name(wanted)) if wanted.as_bytes() == name);
+        if self.stop.is_some() || is_named || stops_before(target, record) {
+            self.stop.get_or_insert(record.start);
+            return;
+        }
+        (self.records, self.used_bytes) = (self.records + 1, record.start.bytes_since(segment));
+        match record.meaning {
+            Meaning::TransactionEnd { at_micros, is_commit: true, .. } => {
+                self.last_commit = Some((at_micros, record.start));
+            }
+            Meaning::NewPage { relation, block } => {
+                let (low, high) = self.new_pages.entry(relation).or_insert((block, block));
+                (*low, *high) = (block.min(*low), block.max(*high));
+            }
+            _ => {}
+        }
+    }
+}
+
+pub struct Reader<'a, E> {
+    pub site: &'a Site<'a, E>,
+    scratch: tempfile::TempDir,
+    /// Data of the archive's cluster, or a stand-in for it.
+    data_dir: PathBuf,
+}
+
+impl<'a, E: Engine> Reader<'a, E> {
+    pub async fn new(site: &'a Site<'a, E>, contents: &Contents) -> Result<Self> {
+        // A full volume must not prevent a restore to another one.
+        let (usual, needed) =
+            (work_dir(site.data_dir), working_segments(site.jobs) * contents.segment_size);
+        let dir = if free_bytes([&*usual]) > needed { usual } else { std::env::temp_dir() };
+        let scratch = tempfile::tempdir_in(&dir).context("create a directory in", &dir)?;
+        let control = ControlData::read(site.install, site.data_dir).await;
+        let mut data_dir = site.data_dir.to_owned();
+        if !control.is_ok_and(|control| control.system_identifier == contents.system_identifier) {
+            data_dir = scratch.path().join("data");
+            stand_in::create(site.install, &data_dir, contents.system_identifier).await?;
+        }
+        Ok(Self { site, scratch, data_dir })
+    }
+
+    /// Returns the file, and how long this has taken.
+    async fn fetch(&self, path: &WalPath, number: u64) -> Result<(PathBuf, Duration)> {
+        let name = file_name(path.segment(Lsn(number * path.segment_size)), path.segment_size);
+        let (file, began) = (self.scratch.path().join(&name), Instant::now());
+        let fetch = || wal::fetch(self.site.engine, &self.data_dir, &name, &file);
+        if fetch().await.is_err() {
+            fetch().await.map_err(|why| {
+                BackupError(format!(
+                    "cannot read the segment {name} ({why}); check the store, and run `howdah backup verify`"
+                ))
+            })?;
+        }
+        Ok((file, began.elapsed()))
+    }
+
+    async fn fold<T: Send + 'static>(
+        &self,
+        (path, number): (&WalPath, u64),
+        result: T,
+        add: impl Fn(&mut T, Record) + Send + 'static,
+    ) -> Result<T> {
+        let segment = path.segment(Lsn(number * path.segment_size));
+        wal::fold((self.scratch.path(), path), (segment, self.site.install.major), result, add)
+            .await
+    }
+
+    async fn examine(&self, path: &WalPath, number: u64, target: &Target) -> Result<Sample> {
+        let (target, start) = (target.clone(), Lsn(number * path.segment_size));
+        let add = move |sample: &mut Sample, record| sample.add(&record, &target, start);
+        self.fold((path, number), Sample::default(), add).await
+    }
+
+    /// Omits a record that continues in the next segment.
+    pub(crate) async fn sample(
+        &self,
+        path: &WalPath,
+        number: u64,
+        target: &Target,
+    ) -> Result<Sample> {
+        let (file, fetch_time) = self.fetch(path, number).await?;
+        let sample = self.examine(path, number, target).await?;
+        files::remove_if_there(&file)?;
+        Ok(Sample { fetch_time, ..sample })
+    }
+
+    /// Visits these segments from the last one backwards, with the records that continue in the next one. `jobs` of them are
+    /// fetched at a time.
+    pub(crate) async fn backwards(
+        &self,
+        (path, target): (&WalPath, &Target),
+        (numbers, jobs): (RangeInclusive<u64>, u32),
+        mut visit: impl FnMut(u64, Sample) -> ControlFlow<()>,
+    ) -> Result<()> {
+        let fetch =
+            |number| async move { self.fetch(path, number).await.map(|(file, _)| (number, file)) };
+        let mut fetched = futures::stream::iter(numbers.rev()).map(fetch).buffered(jobs as usize);
+        let mut later: Option<PathBuf> = None;
+        while let Some((number, file)) = fetched.next().await.transpose()? {
+            let sample = self.examine(path, number, target).await?;
+            later
+                .replace(file)
+                .iter()
+                .try_for_each(|file| files::remove_if_there(file).map(drop))?;
+            if visit(number, sample).is_break() {
+                break;
+            }
+        }
+        Ok(later.iter().try_for_each(|file| files::remove_if_there(file).map(drop))?)
+    }
+
+    /// When the timeline that begins at this fork point was promoted, in microseconds since 1970. `None` if that is not in the
+    /// segment of the fork point, as after a restore.
+    pub(crate) async fn promoted_at(
+        &self,
+        path: &WalPath,
+        fork: HistoryEntry,
+    ) -> Result<Option<u64>> {
+        let number = fork.end.0 / path.segment_size;
+        let (file, _) = self.fetch(path, number).await?;
+        let first = move |found: &mut Option<u64>, record: Record| match record.meaning {
+            Meaning::EndOfRecovery { at_micros } if record.start >= fork.end => {
+                found.get_or_insert(at_micros);
+            }
+            _ => {}
+        };
+        let found = self.fold((path, number), None, first).await?;
+        files::remove_if_there(&file)?;
+        Ok(found)
+    }
+}
