@@ -3,6 +3,7 @@
 mod archive;
 mod history;
 mod locked;
+mod promise;
 mod proofs;
 mod restore;
 mod schedules;

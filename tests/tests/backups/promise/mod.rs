@@ -1,0 +1,53 @@
+//! The third promise of docs/safety.md. A seed draws a history of a cluster and its stores, and then restores. Each restore must
+//! return the rows of its target as far as a store has them, or be refused before it changes anything.
+
+mod probes;
+mod stores;
+mod world;
+
+use anyhow::{Context, Result};
+use futures::{StreamExt as _, TryStreamExt as _};
+use howdah_tests::seeded_rng::number;
+use probes::Tally;
+use world::World;
+
+/// The changes before the first restore. One more can come before each further one.
+const FIRST_CHANGES: usize = 5;
+
+async fn run_history(seed: u64, restores: u64) -> Result<Tally> {
+    let (mut world, mut tally) = (World::start(seed).await?, Tally::default());
+    for _ in 0..FIRST_CHANGES {
+        world.change().await?;
+    }
+    for _ in 0..restores {
+        world.disturb_store().await?;
+        probes::restore(&mut world, &mut tally).await?;
+    }
+    world.end()?;
+    Ok(tally)
+}
+
+/// `make long RUN=promise` runs it with more histories. With `RULE_OFF`, the members lack that safety rule, and it must fail.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_returns_what_the_stores_have_or_is_refused() -> Result<()> {
+    let (first, restores) = (number("SEED").unwrap_or(1), number("RESTORES").unwrap_or(3));
+    let history = |seed| {
+        // The harness blocks while it runs a command.
+        let handle = tokio::runtime::Handle::current();
+        let run = move || {
+            handle.block_on(run_history(seed, restores)).with_context(|| format!("SEED={seed}"))
+        };
+        async move { tokio::task::spawn_blocking(run).await? }
+    };
+    let seeds = futures::stream::iter(first..first + number("HISTORIES").unwrap_or(1));
+    let parallel = usize::try_from(number("PARALLEL").unwrap_or(1))?;
+    let tallies: Vec<Tally> = seeds.map(history).buffer_unordered(parallel).try_collect().await?;
+    let sum = |count: fn(&Tally) -> u32| tallies.iter().map(count).sum::<u32>();
+    let (restored, refused) = (sum(|tally| tally.restored), sum(|tally| tally.refused));
+    eprintln!(
+        "{} histories: {restored} restores were correct, and {refused} were refused",
+        tallies.len()
+    );
+    anyhow::ensure!(restored > 0, "all restores were refused");
+    Ok(())
+}
