@@ -31,11 +31,13 @@ pub struct Wait<'a> {
     client: Client<'a>,
     /// Counts the connection in `Listener::waiting`, from the first wait.
     counted: Option<Counted<'a>>,
+    /// A connection can wait both before and after its turn, but the statistics count it once.
+    has_waited: bool,
 }
 
 impl<'a> Wait<'a> {
     pub fn new(listener: &'a Listener, client: Client<'a>) -> Self {
-        Self { listener, client, counted: None }
+        Self { listener, client, counted: None, has_waited: false }
     }
 
     /// Waits for permission to connect to a server.
@@ -92,7 +94,9 @@ impl<'a> Wait<'a> {
                 return Err(NoServer::Rejected(refusal));
             }
             self.counted = Some(counted);
-            self.client.counters.wait();
+            if !std::mem::replace(&mut self.has_waited, true) {
+                self.client.counters.wait();
+            }
         }
         tokio::select! {
             biased;
