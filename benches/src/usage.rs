@@ -72,7 +72,7 @@ pub fn measure<K: Ord + Clone>(groups: &Groups<K>, time: Duration) -> Result<BTr
 
 /// CPU time of the processes and of their ended children. This includes the short-lived backends of
 /// a postmaster.
-fn cpu_seconds(pids: &[i32]) -> f64 {
+pub fn cpu_seconds(pids: &[i32]) -> f64 {
     let ticks: u64 = pids
         .iter()
         .filter_map(|pid| {

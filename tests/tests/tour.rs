@@ -2,6 +2,7 @@
 //! met: the change of leader, the longest outage, and the WAL that may be lost.
 
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -53,6 +54,31 @@ fn demo_tour_succeeds() -> Result<()> {
     ensure!(steps.len() == 5 && status.success() == broken.is_empty(), "{status}: {stderr}");
     let is_due_to_load = |text: &&str| text.starts_with("outage ") && !judges_speed();
     ensure!(broken.iter().all(is_due_to_load), "{broken:?}");
+    check_warnings(&test_env.dir.join("demo"))?;
     std::fs::remove_dir_all(&test_env.dir)?;
+    Ok(())
+}
+
+/// The cluster is healthy until the second step kills the postmaster. Later warnings must not concern the regular checks, which find
+/// no fault in the tour.
+fn check_warnings(dir: &Path) -> Result<()> {
+    let logs =
+        ["n1", "n2", "n3"].map(|name| std::fs::read_to_string(dir.join(name).join("howdah.log")));
+    let logs = logs.into_iter().collect::<Result<Vec<_>, _>>()?;
+    // Each line begins with its time.
+    let lines = || logs.iter().flat_map(|log| log.lines());
+    let first_fault = lines().filter(|line| line.contains("killed by SIGKILL")).min();
+    let first_fault = first_fault.context("no log shows the killed postmaster")?;
+    let is_wrong = |line: &&str| {
+        *line < first_fault
+            || line.contains("howdah_postgres::server::local::roles")
+            || line.contains("report a bug")
+            || line.contains("cannot connect to its PostgreSQL")
+    };
+    let warnings: Vec<&str> = lines()
+        .filter(|line| line.contains(" WARN ") || line.contains(" ERROR "))
+        .filter(is_wrong)
+        .collect();
+    ensure!(warnings.is_empty(), "{}", warnings.join("\n"));
     Ok(())
 }

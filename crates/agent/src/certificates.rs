@@ -7,9 +7,6 @@
 //! closes only connections of clients whose CA is no longer trusted. A renewal replaces the
 //! certificate and its key atomically.
 
-use std::fs;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -21,6 +18,7 @@ use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Problem, WallTime};
 use howdah_node::NodeHandle;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
+use howdah_pki::files::{Stamps, stamps};
 use howdah_pki::tls_store::{Loaded, TlsStoreError};
 use howdah_pki::{Identity, Renewal, Role, TlsStore, check};
 use howdah_postgres::local::LocalPostgres;
@@ -109,11 +107,8 @@ struct RenewalAttempt {
     at: SystemTime,
     /// Why it failed, or why it had no effect.
     why: String,
-    files: FileStamps,
+    files: Stamps,
 }
-
-/// The inode and the time of the last change of each file, which show whether it was changed.
-type FileStamps = Vec<Option<(u64, i64, i64)>>;
 
 impl CertificateKeeper {
     /// Loads the certificates from the files, if they have changed.
@@ -211,7 +206,7 @@ impl CertificateKeeper {
         let renew = move || (renewal.renew(&old), file_stamps(&renewal));
         let (renewed, files) = match howdah_postgres::spawn_blocking(renew).await {
             Ok((renewed, files)) => (renewed.map_err(|why| why.to_string()), files),
-            Err(why) => (Err(why.to_string()), FileStamps::new()),
+            Err(why) => (Err(why.to_string()), Stamps::new()),
         };
         let problem = renewed.as_ref().err().map(|why| not_renewed(cert, why, wall_clock()));
         if renewed.is_ok() {
@@ -246,16 +241,12 @@ fn authorities(loaded: &Loaded) -> Authorities {
     Authorities { trusted: all.into_iter().map(|(hash, _)| hash).collect(), issuers }
 }
 
-fn file_stamps(renewal: &Renewal) -> FileStamps {
+fn file_stamps(renewal: &Renewal) -> Stamps {
     let Renewal { paths, ca_key } = renewal;
     let files = [&paths.ca, &paths.cert, &paths.key, ca_key].map(|path| path.as_path());
-    let stamp = |path: &Path| {
-        let meta = fs::metadata(path).ok()?;
-        Some((meta.ino(), meta.ctime(), meta.ctime_nsec()))
-    };
     // The directories are included, because a missing write permission may have prevented the
     // renewal.
-    files.into_iter().chain(files.iter().filter_map(|path| path.parent())).map(stamp).collect()
+    stamps(files.into_iter().chain(files.iter().filter_map(|path| path.parent())))
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -332,6 +323,8 @@ fn day(at: SystemTime) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]
@@ -387,7 +380,7 @@ mod tests {
         let tried = |before: Duration, now: SystemTime| RenewalAttempt {
             at: now - before,
             why: "the disk is full".into(),
-            files: FileStamps::new(),
+            files: Stamps::new(),
         };
         let soon = Duration::from_secs(30);
         // Day, whether the member has the CA's key, time since the last attempt, and the expected

@@ -28,6 +28,7 @@ mod program;
 mod provision;
 mod proxy_access;
 mod proxy_control;
+mod reachability;
 mod reload;
 mod settings;
 mod start;

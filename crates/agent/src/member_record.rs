@@ -18,14 +18,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
     let (mut applied, mut status) = (node.log.applied(), node.log.status_changes());
     let mut configured = node.current_config.subscribe();
-    let collation = postgres
-        .as_ref()
-        .map_or_else(watch::Sender::default, |it| it.checks.has_other_collation.clone());
-    let mut collation_changes = collation.subscribe();
-    let extensions = postgres
-        .as_ref()
-        .map_or_else(watch::Sender::default, |it| it.checks.missing_extensions.clone());
-    let mut extension_changes = extensions.subscribe();
+    let findings =
+        postgres.as_ref().map_or_else(watch::Sender::default, |it| it.checks.findings.clone());
+    let mut new_findings = findings.subscribe();
     loop {
         let state = applied.borrow_and_update().state.clone();
         let result = match next_command(&node, postgres.as_deref(), &state) {
@@ -48,8 +43,7 @@ pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
             changed = applied.changed() => if changed.is_err() { return },
             changed = status.changed() => if changed.is_err() { return },
             changed = configured.changed() => if changed.is_err() { return },
-            Ok(()) = collation_changes.changed() => {}
-            Ok(()) = extension_changes.changed() => {}
+            Ok(()) = new_findings.changed() => {}
         }
     }
 }
@@ -128,18 +122,7 @@ fn with_findings(
     if postgres.probes.details().is_delayed.unwrap_or(recorded.is_some_and(Tags::is_delayed)) {
         tags = tags.delayed();
     }
-    let has_other_collation = *postgres.checks.has_other_collation.borrow();
-    if has_other_collation.unwrap_or(recorded.is_some_and(Tags::has_other_collation)) {
-        tags = tags.with_other_collation(state.leader_has_other_collation());
-    }
-    // A leader of an earlier version would not say which extensions it lacks itself.
-    if state.feature_level < howdah_core::level::V0_4_0 {
-        return tags;
-    }
-    let missing = postgres.checks.missing_extensions.borrow().clone().unwrap_or_else(|| {
-        recorded.into_iter().flat_map(Tags::missing_extensions).map(str::to_owned).collect()
-    });
-    tags.with_missing_extensions(&missing, state.leader_tags())
+    state.tags_with(me, tags, &postgres.checks.findings.borrow())
 }
 
 /// What the other members must know about this member, apart from its PostgreSQL.

@@ -338,6 +338,7 @@ fn start_tasks(
         member_record::run(it.node.clone(), Some(it.postgres.clone()))
     });
     tasks.spawn("distance", context.node.clone(), crate::distance::run);
+    tasks.spawn("ports of the other members", context.clone(), crate::reachability::run);
     tasks.spawn("last commit", context.clone(), crate::last_commit::run);
     tasks.spawn("orphaned sessions", context.clone(), crate::orphans::run);
     tasks.spawn("major upgrades", context.clone(), crate::upgrade::watch);

@@ -20,7 +20,7 @@ use tonic::service::Routes;
 use crate::metrics::Metrics;
 use crate::operations::ControlService;
 use crate::peer_service::PeerService;
-use crate::rest::serve::OwnCertificates;
+use crate::rest::own_certificates::OwnCertificates;
 use crate::rest::{self, Rest};
 use crate::tokens::TokenStore;
 use crate::{apply_file, kubernetes, notifications, scheduler};
@@ -157,8 +157,12 @@ async fn serve_rest(
     let config = &node.config.restapi;
     let named = config.listen_name.as_ref().map(|name| format!("{name}:{}", config.listen.port()));
     let port = Port::open(named.unwrap_or_else(|| config.listen.to_string())).await?;
-    let load = |files| OwnCertificates::load(files, node.current_config.subscribe());
-    let own = config.certificates.clone().map(load).transpose()?;
+    let own = config.certificates.clone().map(OwnCertificates::load).transpose()?;
+    if let Some(own) = &own {
+        node.tasks.spawn("certificates for REST", (own.clone(), node.clone()), |(own, node)| {
+            own.keep_loaded(node)
+        });
+    }
     let access = if config.tls && own.is_none() { node.access.clone() } else { Access::Insecure };
     let router = rest::router(Rest {
         node: node.clone(),

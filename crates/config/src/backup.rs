@@ -217,13 +217,15 @@ fn first_data(top: &Section<'_>) -> FirstData {
         backup.error("bootstrap", "needs the key of the archive", "set backup.encryption_key_file");
     }
     let text: String = section.value("time");
-    let time = text.parse::<Timestamp>().ok().and_then(|at| at.as_microsecond().try_into().ok());
+    let parsed = crate::time::parse(&text);
+    let time = parsed.as_ref().ok().and_then(|at| at.as_microsecond().try_into().ok());
     if time.is_none() && text != "latest" {
-        section.error(
-            "time",
-            format!("invalid time `{text}`"),
-            "write `latest`, or for example 2030-05-01T02:00:00Z",
-        );
+        let why = parsed.err().filter(|why| *why != crate::time::TimeError::Invalid);
+        let remedy = why
+            .map_or("write `latest`, or for example 2030-05-01T02:00:00Z".to_owned(), |why| {
+                why.to_string()
+            });
+        section.error("time", format!("invalid time `{text}`"), &remedy);
     }
     let archive = section.has("archive").then(|| word(&section, "archive"));
     let target = time.map_or(Target::Latest, Target::Time);

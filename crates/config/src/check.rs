@@ -101,6 +101,7 @@ impl Config {
             remedy,
             fails_check: true,
             not_needed: false,
+            is_advice: false,
         }
     }
 

@@ -1,6 +1,7 @@
 //! The cluster-wide settings as a document with Patroni's names and units, for `/config`, `show-config` and `edit-config`.
 
 pub(crate) mod edit;
+mod overruled;
 mod risks;
 mod stored;
 

@@ -24,6 +24,8 @@ pub struct Finding {
     pub fails_check: bool,
     /// The key has no effect, but nothing is lost by that.
     pub not_needed: bool,
+    /// The value is valid and may be intended, so `howdah doctor` only advises on it.
+    pub is_advice: bool,
 }
 
 /// A finding that does not prevent the start.

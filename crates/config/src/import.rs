@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use raft::PASSWORD_FILE;
 
+use crate::keys::patroni::{PARAMETERS_BY_ROLE, SITE};
 use crate::reader::{Origin, Report, one_line};
 use crate::value::{Node, Place, Value};
 use crate::{Config, ConfigError, Finding, SourceFile, Sources, keys, sections, translate};
@@ -116,8 +117,9 @@ fn render(sources: &Sources, root: &Node, findings: Vec<Finding>, added: Vec<Str
     let (ignored, kept): (Vec<_>, Vec<_>) = others.into_iter().partition(is_ignored);
     // Findings about a password name its key, but concern another one.
     let is_password = |key: &str| key.ends_with(".password") && keys::find(key).is_some();
-    let left_out =
-        not_needed.iter().chain(&ignored).map(|it| it.key.as_str()).filter(|it| !is_password(it));
+    let lost = kept.iter().filter(|it| [PARAMETERS_BY_ROLE, SITE].contains(&it.what.as_str()));
+    let left_out = not_needed.iter().chain(&ignored).chain(lost).map(|it| it.key.as_str());
+    let left_out = left_out.filter(|it| !is_password(it));
     let left_out: Vec<&str> = left_out.chain(translate::MARKS).collect();
     let mut body = String::new();
     yaml::write_section(&mut body, root.entries(), ("", 0), &left_out);

@@ -127,6 +127,14 @@ fn read_one(section: &Section<'_>, entry: &Entry) -> Option<(String, String)> {
         return convert_wal_keep_segments(section, place, &path, &value);
     }
     let value = checked_value(section, entry, &name, value)?;
+    if crate::conf_syntax::is_quoted(&value) {
+        report.doubt(
+            place,
+            &path,
+            "the quotes are a part of the value",
+            "remove them, unless this is intended",
+        );
+    }
     let has_certificate =
         || section.entries.iter().any(|other| other.key.eq_ignore_ascii_case("ssl_cert_file"));
     if name == "ssl_sni"

@@ -205,7 +205,12 @@ impl<'a> Section<'a> {
 
 /// Returns the most similar known name, if it is similar enough.
 pub(super) fn nearest<'k>(name: &str, known: &[&'k str]) -> Option<&'k str> {
-    let scored = known.iter().map(|candidate| (strsim::osa_distance(name, candidate), *candidate));
+    // The distance is at least the difference of the lengths, and slow to calculate for a very long name.
+    let may_fit = |candidate: &&&str| name.len() <= 2 * candidate.len() + 2;
+    let scored = known
+        .iter()
+        .filter(may_fit)
+        .map(|candidate| (strsim::osa_distance(name, candidate), *candidate));
     let (score, best) = scored.min_by_key(|(score, _)| *score)?;
     (score <= name.len().max(best.len()) / 3 + 1 && score < name.len()).then_some(best)
 }

@@ -65,6 +65,11 @@ pub(crate) fn is_private_parameter(name: &str, value: &str) -> bool {
     !is_plain && !is_open
 }
 
+/// Whether every viewer may see the whole value.
+pub fn is_public_parameter(name: &str, value: &str) -> bool {
+    !is_private_parameter(name, value) && shown_parameter(name, value) == value
+}
+
 /// The change of a parameter, in the form `old->new`, as every viewer may see it.
 pub fn shown_change(name: &str, change: &str) -> String {
     let shown = |value: &str| match is_private_parameter(name, value) {

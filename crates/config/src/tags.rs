@@ -11,6 +11,8 @@ const MAX_TAGS_BYTES: usize = howdah_core::options::raft::MAX_COMMAND_BYTES - 20
 /// Tags with a field of their own in [`Tags`].
 pub const KNOWN_TAGS: [&str; 6] =
     ["nofailover", "noloadbalance", "clonefrom", "nosync", "sync_priority", "failover_priority"];
+/// The other tags that Howdah reads.
+const EVALUATED_TAGS: [&str; 5] = ["site", "zone", "node", "replicatefrom", "nostream"];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tags {
@@ -106,6 +108,13 @@ fn all_tags(section: &Section<'_>) -> BTreeMap<String, String> {
                 "did you mean `{known}`? If this is a tag of your own, a less similar name avoids this warning"
             );
             section.report.warn(&entry.place, &path, "this tag has no effect", &remedy);
+        } else if let Some(known) = (EVALUATED_TAGS.into_iter().chain(KNOWN_TAGS))
+            .find(|known| *known != key && known.eq_ignore_ascii_case(key))
+        {
+            let remedy = format!(
+                "write `{known}`; if this is a tag of your own, another name avoids this warning"
+            );
+            section.report.doubt(&entry.place, &path, "this tag has no effect", &remedy);
         }
         let text = match entry.node.value {
             Value::Bool(value) => Some(value.to_string()),

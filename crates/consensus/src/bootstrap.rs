@@ -260,11 +260,21 @@ pub(crate) async fn ask_to_join(
                 return Ok(answer.cluster_id);
             }
             Some(answer) => {
-                tracing::warn!(
-                    address,
-                    reason = refusal_text(&answer),
-                    "the request to join the Raft group was rejected"
-                );
+                let reason = refusal_text(&answer);
+                // A new member does not know which of its partners leads.
+                if matches!(serde_json::from_slice(&answer.refusal), Ok(JoinRefusal::NotRaftLeader))
+                {
+                    tracing::info!(
+                        address,
+                        "asking another node, because this one is not the Raft leader"
+                    );
+                } else {
+                    tracing::warn!(
+                        address,
+                        reason,
+                        "the request to join the Raft group was rejected"
+                    );
+                }
                 if let Ok(
                     refusal @ (JoinRefusal::NameInUse { .. }
                     | JoinRefusal::IsClone { .. }

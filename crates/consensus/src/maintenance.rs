@@ -261,6 +261,7 @@ pub(crate) async fn transfer_leadership_to(core: &NodeCore, target: u64) {
         }
     };
     if timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
-        tracing::warn!(target, "no other node has taken over the Raft leadership in time");
+        // The others may be stopping, too. Otherwise, they elect a Raft leader as usual.
+        tracing::info!(target, "no other node has taken over the Raft leadership in time");
     }
 }

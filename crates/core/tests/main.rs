@@ -5,6 +5,7 @@ mod apply;
 mod closed_loop;
 #[cfg(feature = "fault-injection")]
 mod fault_injection;
+mod fitness;
 mod golden;
 mod monitoring;
 mod problems;

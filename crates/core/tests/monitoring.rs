@@ -60,11 +60,17 @@ fn the_summary_gives_the_reason_for_which_an_election_would_refuse_a_standby() {
     let mut it = Situation::healthy();
     it.state.members.entry("n2".into()).and_modify(|member| member.tags.nofailover = true);
     it.state.members.entry("n3".into()).and_modify(|member| {
-        member.tags = member.tags.clone().with_other_collation(false);
+        member.tags.other.insert("other_collation".to_owned(), "true".to_owned());
     });
+    let outlook = it.overview().summary.outlook;
+    assert!(
+        outlook.contains("n3 takes over within about 11 s, although it is not fit"),
+        "{outlook}"
+    );
+    it.status("n3", |status| status.eligible = false);
     let details = it.overview().summary.details;
     assert_eq!(details[0], "n2 has the tag nofailover.");
-    assert!(details[1].starts_with("n3 cannot lead: it sorts text differently"), "{details:?}");
+    assert!(details[1].starts_with("n3 cannot lead: PostgreSQL is not ready"), "{details:?}");
 }
 
 #[test]
@@ -75,38 +81,6 @@ fn the_summary_does_not_advise_to_start_a_survivor_that_runs_without_data() {
     it.status(&answering, |status| status.reason = Reported::Known(why.clone()));
     let outlook = it.overview().summary.outlook;
     assert!(outlook.contains("the data of n3, which is no longer usable"), "{outlook}");
-}
-
-#[test]
-fn a_standby_with_another_collation_serves_readers_only_if_the_leader_differs_too() {
-    for (differing, serves) in [(&["n2"][..], false), (&["n1", "n2"], true)] {
-        let mut state = Situation::healthy().state;
-        for name in differing {
-            let leader_differs = state.leader_has_other_collation();
-            let member = state.members.get_mut(&(*name).into()).unwrap();
-            member.tags = member.tags.clone().with_other_collation(leader_differs);
-        }
-        assert_eq!(state.members[&"n2".into()].tags.noloadbalance, !serves);
-    }
-}
-
-#[test]
-fn a_standby_is_held_back_only_for_an_extension_that_the_leader_has() {
-    for (of_leader, is_held_back) in [("", true), ("postgis", true), ("postgis vector", false)] {
-        let mut it = Situation::healthy();
-        for (name, missing) in [("n1", of_leader), ("n2", "vector")] {
-            let missing: Vec<String> = missing.split_whitespace().map(str::to_owned).collect();
-            let tags = it.state.members[&name.into()].tags.clone();
-            let tags = tags.with_missing_extensions(&missing, it.state.leader_tags());
-            it.state.members.get_mut(&name.into()).unwrap().tags = tags;
-        }
-        assert_eq!(it.state.lacks_extension(&"n2".into()), is_held_back);
-        let summary = |it: &Situation| it.overview().summary.outlook;
-        assert_eq!(summary(&it).contains("n2 or n3 takes over"), !is_held_back, "{}", summary(&it));
-        it.state.members.entry("n3".into()).and_modify(|member| member.tags.nofailover = true);
-        assert!(summary(&it).contains("n2 takes over"), "{}", summary(&it));
-        assert_eq!(it.state.members[&"n2".into()].tags.noloadbalance, is_held_back);
-    }
 }
 
 #[test]

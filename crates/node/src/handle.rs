@@ -81,10 +81,13 @@ impl NodeHandle {
             current_config: watch::Sender::new(Arc::new(config.clone())),
             config,
             access,
+            tasks: Supervisor::new(problems.clone(), {
+                let (applied, fatal) = (log.applied(), log.fatal());
+                move || applied.has_changed().is_err() || fatal.borrow().is_some()
+            }),
             log,
             statuses: StatusStore::default(),
             observations: Observations::default(),
-            tasks: Supervisor::new(problems.clone()),
             problems,
             commands,
             recorded: journal::Recorded::default(),

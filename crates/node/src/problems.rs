@@ -47,6 +47,13 @@ impl Problems {
         }
     }
 
+    /// Like [`Self::set`], for a problem that every healthy cluster has for a while. Its beginning is not logged as a warning.
+    pub fn set_expected(&self, detector: Detector, problem: Problem) {
+        if self.known.lock().insert(detector, problem.clone()).is_none() {
+            tracing::info!("{}", plain(&problem.to_string()));
+        }
+    }
+
     /// Removes the problems that state a past failure, whose cause an operator may have corrected.
     pub fn forget_failures(&self) {
         self.known

@@ -24,16 +24,22 @@ const MAX_PAUSE: Duration = Duration::from_secs(10);
 /// The problem ends when the task has run for this time. Until then, monitoring can see it.
 const RECOVERED_AFTER: Duration = Duration::from_secs(600);
 
+type HasEnded = Arc<dyn Fn() -> bool + Send + Sync>;
 type Start = Box<dyn FnMut() -> BoxFuture<'static, ()> + Send>;
 
 pub struct Supervisor {
     problems: Arc<Problems>,
     tasks: Mutex<JoinSet<()>>,
+    has_log_ended: HasEnded,
 }
 
 impl Supervisor {
-    pub(crate) fn new(problems: Arc<Problems>) -> Self {
-        Self { problems, tasks: Mutex::default() }
+    /// Tasks return when the replicated log has ended, for example on a full volume. The agent then ends with that cause.
+    pub(crate) fn new(
+        problems: Arc<Problems>,
+        has_log_ended: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Self { problems, tasks: Mutex::default(), has_log_ended: Arc::new(has_log_ended) }
     }
 
     /// Runs `task` with a clone of `input`, and again whenever it has ended. The name is shown to users.
@@ -43,7 +49,8 @@ impl Supervisor {
         F: Future<Output = ()> + Send + 'static,
     {
         let start: Start = Box::new(move || Box::pin(task(input.clone())));
-        self.tasks.lock().spawn(supervise(name.to_owned(), start, self.problems.clone()));
+        let (problems, has_log_ended) = (self.problems.clone(), self.has_log_ended.clone());
+        self.tasks.lock().spawn(supervise(name.to_owned(), start, problems, has_log_ended));
     }
 
     /// Ends all tasks.
@@ -52,7 +59,12 @@ impl Supervisor {
     }
 }
 
-async fn supervise(name: String, mut start: Start, problems: Arc<Problems>) {
+async fn supervise(
+    name: String,
+    mut start: Start,
+    problems: Arc<Problems>,
+    has_log_ended: HasEnded,
+) {
     let detector = || Detector::Task(name.clone());
     let (mut pause, mut count) = (FIRST_PAUSE, 0_u32);
     loop {
@@ -65,6 +77,9 @@ async fn supervise(name: String, mut start: Start, problems: Arc<Problems>) {
                 task.await
             }
         };
+        if ended.is_ok() && has_log_ended() {
+            return;
+        }
         count = count.saturating_add(1);
         let mut cause = ended.map_or_else(panic_message, |()| "it has returned".to_owned());
         clip(&mut cause);
@@ -87,8 +102,9 @@ mod tests {
     use super::*;
 
     /// Starts a task that panics, then returns, and then runs for ever. Also returns the number of its starts.
-    fn supervise_unreliable_task() -> (Supervisor, Arc<AtomicU32>) {
-        let (supervisor, starts) = (Supervisor::new(Arc::default()), Arc::<AtomicU32>::default());
+    fn supervise_unreliable_task(has_log_ended: bool) -> (Supervisor, Arc<AtomicU32>) {
+        let (supervisor, starts) =
+            (Supervisor::new(Arc::default(), move || has_log_ended), Arc::<AtomicU32>::default());
         supervisor.spawn("archiver", starts.clone(), |starts| async move {
             match starts.fetch_add(1, Relaxed) {
                 0 => panic!("index {} is out of range", 7),
@@ -101,7 +117,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn task_that_ends_is_reported_and_started_again() {
-        let (supervisor, starts) = supervise_unreliable_task();
+        let (supervisor, starts) = supervise_unreliable_task(false);
         let ended = |count, cause: &str| {
             [Problem::TaskEnded { task: "archiver".into(), count, cause: Diagnostic(cause.into()) }]
         };
@@ -115,8 +131,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn only_a_panic_is_a_bug_after_the_log_has_ended() {
+        let (supervisor, starts) = supervise_unreliable_task(true);
+        sleep(MAX_PAUSE).await;
+        assert!(matches!(supervisor.problems.all()[..], [Problem::TaskEnded { count: 1, .. }]));
+        assert_eq!(starts.load(Relaxed), 2);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn stopped_task_is_not_started_again() {
-        let (supervisor, starts) = supervise_unreliable_task();
+        let (supervisor, starts) = supervise_unreliable_task(false);
         sleep(FIRST_PAUSE / 2).await;
         supervisor.stop();
         sleep(MAX_PAUSE).await;

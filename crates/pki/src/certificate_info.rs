@@ -106,6 +106,21 @@ impl CertificateInfo {
         self.not_after.duration_since(self.not_before).unwrap_or_default()
     }
 
+    /// As YYYY-MM-DD.
+    pub fn last_day(&self) -> String {
+        let seconds =
+            self.not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        let end = ::time::OffsetDateTime::from_unix_timestamp(seconds.cast_signed());
+        end.map_or_else(|_| "?".to_owned(), |end| end.date().to_string())
+    }
+
+    /// Whether another program should have renewed the certificate by now. certbot and cert-manager do so when a third of
+    /// its lifetime is left.
+    pub fn is_overdue(&self, now: SystemTime) -> bool {
+        const MAX_NOTICE: Duration = Duration::from_secs(30 * 24 * 3600);
+        self.remaining(now) <= MAX_NOTICE.min(self.lifetime() / 6)
+    }
+
     /// Whether the certificate must be renewed: less than a third of its lifetime is left, or it is not valid yet,
     /// because it was issued while the clock was ahead.
     pub fn is_due(&self, now: SystemTime) -> bool {

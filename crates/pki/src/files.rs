@@ -165,6 +165,15 @@ pub(crate) fn write_synced(path: &Path, bytes: &[u8], mode: u32) -> io::Result<F
     Ok(file)
 }
 
+/// The inode and the time of the last change of each file, which show whether it was changed.
+pub type Stamps = Vec<Option<(u64, i64, i64)>>;
+
+pub fn stamps(paths: impl IntoIterator<Item: AsRef<Path>>) -> Stamps {
+    use std::os::unix::fs::MetadataExt as _;
+    let stamp = |meta: fs::Metadata| (meta.ino(), meta.ctime(), meta.ctime_nsec());
+    paths.into_iter().map(|path| fs::metadata(path).ok().map(stamp)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,4 +1,4 @@
-//! A TLS server with certificates that contain no identity of Howdah, for REST.
+//! The user's certificates, which contain no identity of Howdah, and a TLS server with them, for REST.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 
+use crate::certificate_info::CertificateInfo;
 use crate::files::{self, FileError};
 use crate::pem;
 
@@ -36,7 +37,22 @@ fn unusable<E: ToString>(path: &Path) -> impl Fn(E) -> ServerFilesError {
     move |why| ServerFilesError::Unusable { path: path.to_owned(), why: why.to_string() }
 }
 
+/// The certificates in a file, each as PEM.
+///
+/// # Errors
+/// If the file cannot be read, or if it contains no certificate or an invalid one.
+pub fn certificates_in(path: &Path) -> Result<Vec<String>, ServerFilesError> {
+    let all = pem::certificates(&files::read(path)?).map_err(unusable(path))?;
+    all.iter().try_for_each(|one| CertificateInfo::parse(one).map(drop)).map_err(unusable(path))?;
+    Ok(all.iter().map(pem::encode).collect())
+}
+
 impl ServerFiles {
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let ca = self.clients.iter().map(|clients| &clients.ca);
+        [&self.cert, &self.key].into_iter().chain(ca).cloned().collect()
+    }
+
     /// # Errors
     /// If a file cannot be read or is invalid, or if the key does not belong to the certificate.
     pub fn load(&self) -> Result<Arc<ServerConfig>, ServerFilesError> {

@@ -135,6 +135,10 @@ async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>, sender: Sender) 
                 tokio::spawn(async move {
                     match handshake(&store, stream, from, &acceptor).await {
                         Ok(stream) => drop(sender.send(Ok(stream)).await),
+                        // A client that asks several members at once leaves the slower ones, and a port check sends nothing.
+                        Err(why) if has_left(&why) => {
+                            tracing::debug!(%why, "a client at {from} has left")
+                        }
                         Err(why) => {
                             acceptor.log.warn(&format!("connection from {from} rejected: {why}"))
                         }
@@ -202,6 +206,11 @@ impl Acceptor {
         ConnectionLimiter::acquire(limiter, from.ip())
             .ok_or_else(|| io::Error::other("too many connections at the same time"))
     }
+}
+
+fn has_left(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
 }
 
 async fn handshake(

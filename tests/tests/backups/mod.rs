@@ -5,6 +5,7 @@ mod history;
 mod locked;
 mod promise;
 mod proofs;
+mod quiet;
 mod restore;
 mod schedules;
 mod stores;

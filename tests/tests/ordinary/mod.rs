@@ -2,6 +2,8 @@
 
 mod accounts;
 mod apply;
+mod fitness;
+mod own_certificates;
 mod patroni_file;
 mod playbook;
 mod random_settings;

@@ -378,7 +378,14 @@ impl ControlLoop {
         let alone = matches!(self.member.decision().reason, Reason::LeadsWithoutStandbys(_))
             .then_some(Problem::NoSynchronousStandby);
         let waits = self.member.waiting_commits().filter(|_| self.member.status().admits_clients);
-        problems.set(Detector::Sync, waits.map(|(w, _)| Problem::CommitsWait(w)).or(alone));
+        match waits.map(|(w, _)| Problem::CommitsWait(w)).or(alone) {
+            Some(problem @ Problem::NoSynchronousStandby)
+                if self.context.node.state().awaits_first_standby() =>
+            {
+                problems.set_expected(Detector::Sync, problem);
+            }
+            problem => problems.set(Detector::Sync, problem),
+        }
     }
 
     fn update_metrics(&self, state: &ClusterState) {

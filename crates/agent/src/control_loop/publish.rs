@@ -4,14 +4,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_api::metrics::LocalFacts;
-use howdah_config::shown_change;
+use howdah_config::{is_public_parameter, shown_change};
 use howdah_core::cluster::job::Job;
 use howdah_core::cluster::standby_cluster::Risk;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::status::{
     ClusterView, CopyProgress, Detector, LocalEvidence, MemberFacts, MemberState, MemberStatus,
-    PendingChange, ProblemStore as _, ReplicationState, Reported, WalSender, cascade_problem,
+    OwnSettings, OwnValue, PendingChange, ProblemStore as _, ReplicationState, Reported, WalSender,
+    cascade_problem,
 };
+use howdah_core::text::plain;
 use howdah_core::{ClusterState, Position, WallTime, level};
 use howdah_node::{OwnLease, clock};
 use howdah_postgres::local::ServerDetails;
@@ -28,6 +30,7 @@ impl ControlLoop {
         let details = seen.map(|_| postgres.probes.details()).unwrap_or_default();
         let (raft, progress) = (node.log.status(), postgres.data.progress());
         let problems = node.problems.all().into_iter().chain(cascade_problem(state, &node.me));
+        let problems = problems.chain(postgres.checks.outcomes.problem(own.running));
         let pending_restart = postgres.configuration.pending_restart().into_iter();
         let is_streaming = own.streaming_epoch.is_some()
             || own.peer_facts.gets_wal_of_source && !state.follows_archive();
@@ -134,6 +137,14 @@ impl ControlLoop {
                 .filter(|_| is_standby_leader),
             notifies: context.node.config.webhook.is_some(),
             file: *context.node.observations.file.lock(),
+            settings: None,
+            has_unchecked_settings: postgres.has_unchecked_settings(),
+            has_unchecked_databases: postgres.has_unchecked_databases()
+                || !context
+                    .node
+                    .state()
+                    .has_recorded(&context.node.me, &postgres.checks.findings.borrow()),
+            tried_servers: context.node.observations.tried_servers.lock().clone(),
         }
     }
 
@@ -155,8 +166,11 @@ impl ControlLoop {
             if let Some(delay) = view.delay_of(view.me) {
                 status.replay_lag_ms = delay.replay_s.saturating_mul(1000);
             }
-            let missing_copy = ClusterView { own: status, ..*view }.missing_copy();
-            status.problems.extend(missing_copy.map(Reported::Known));
+            let settings = self.context.postgres.checks.own_settings.borrow();
+            status.facts.settings = settings.as_ref().map(|settings| published(settings, view));
+            let with_own = ClusterView { own: status, ..*view };
+            let problems = [with_own.missing_copy(), with_own.settings_problem()];
+            status.problems.extend(problems.into_iter().flatten().map(Reported::Known));
             status.readiness = Some(self.readiness.observe(&ClusterView { own: status, ..*view }));
             self.outages.observe(&ClusterView { own: status, ..*view }, &evidence, clock::wall())
         });
@@ -170,6 +184,19 @@ impl ControlLoop {
             _ => {}
         }
     }
+}
+
+/// The settings as every viewer may see them.
+fn published(settings: &OwnSettings, view: &ClusterView<'_>) -> OwnSettings {
+    const MAX_SHOWN_BYTES: usize = 300;
+    let public = |(name, value): (&String, &OwnValue)| {
+        let is_fit = |text: &String| text.len() <= MAX_SHOWN_BYTES && plain(text) == *text;
+        let shown =
+            value.shown.clone().filter(|text| is_fit(text) && is_public_parameter(name, text));
+        (plain(name), OwnValue { shown, ..*value })
+    };
+    let values = settings.values.as_ref().filter(|_| view.has_other_digest(settings.digest));
+    OwnSettings { values: values.map(|all| all.iter().map(public).collect()), ..*settings }
 }
 
 fn replication_state(seen: &ServerStatus) -> Option<ReplicationState> {

@@ -17,6 +17,8 @@ const MAX_CHAT_UNITS: usize = 1700;
 const SUPPRESS_EMBEDS: u32 = 1 << 2;
 /// An alert remains this long if no member repeats it. It must not end merely because all members have failed.
 const ALERT_LIFETIME: Duration = Duration::from_secs(86_400);
+/// An alert's end is dated back by this time. If the end is in its future, Alertmanager keeps the alert's earlier lifetime.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 /// An event is an alert for this time.
 const EVENT_LIFETIME: Duration = Duration::from_secs(300);
 
@@ -195,18 +197,19 @@ impl Envelope<'_> {
                     "summary": without_markup(&format!("{}: {}", self.scope, fields.text)),
                     "action": without_markup(fields.remedy.unwrap_or_default()),
                 },
-                "startsAt": rfc3339(began.min(self.now)),
+                "startsAt": rfc3339(began.min(self.now).min(ends)),
                 "endsAt": rfc3339(ends),
             })
         };
-        let ended = |severity: Severity, began| alert(severity.into(), began, self.now);
+        let earlier = WallTime(self.now.0.saturating_sub(millis(CLOCK_TOLERANCE)));
+        let ended = |severity: Severity, began| alert(severity.into(), began, earlier);
         match notification {
             Notification::Event { .. } => {
                 vec![alert(fields.level, fields.at, later(EVENT_LIFETIME))]
             }
-            Notification::Problem { earlier, .. } => {
+            Notification::Problem { earlier: severity, .. } => {
                 let open = alert(fields.level, fields.at, later(ALERT_LIFETIME));
-                [open].into_iter().chain(earlier.map(|it| ended(it, fields.at))).collect()
+                [open].into_iter().chain(severity.map(|it| ended(it, fields.at))).collect()
             }
             Notification::Resolved { problem, .. } => vec![ended(problem.severity, problem.at)],
         }

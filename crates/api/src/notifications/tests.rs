@@ -205,7 +205,7 @@ fn body(
         remedy: text.into(),
         at: WallTime(1000),
     };
-    let (key, now) = ("clients_blocked/n1".to_owned(), WallTime(9000));
+    let (key, now) = ("clients_blocked/n1".to_owned(), WallTime(69_000));
     let notification = match is_resolved {
         true => Notification::Resolved { key, problem, at: now },
         false => Notification::Problem { key, problem, earlier },
@@ -247,6 +247,7 @@ fn alertmanager_gets_the_same_labels_for_the_end_and_no_stale_severity() {
         [&open[0]["labels"]["severity"], &open[1]["labels"]["severity"]],
         ["critical", "warning"]
     );
+    // The end is a minute in the past, so that it has passed for an Alertmanager whose clock is behind.
     assert_eq!([&open[1]["endsAt"], &resolved[0]["endsAt"]], ["1970-01-01T00:00:09Z"; 2]);
-    assert_eq!(open[0]["endsAt"], "1970-01-02T00:00:09Z");
+    assert_eq!(open[0]["endsAt"], "1970-01-02T00:01:09Z");
 }

@@ -12,6 +12,7 @@ mod commands;
 mod config;
 mod health;
 pub(crate) mod metrics;
+pub(crate) mod own_certificates;
 mod restrictions;
 pub mod serve;
 pub(crate) mod shapes;

@@ -3,14 +3,11 @@
 //! The number of connections is limited (`howdah_rpc::incoming`), and so are the size of a
 //! request's headers and the time to send them. An error affects only its own connection.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::extract::Request;
-use howdah_config::Config;
 use howdah_pki::certificate_info::CertificateInfo;
-use howdah_pki::foreign::{ServerFiles, ServerFilesError};
 use howdah_rpc::access::{Access, Caller, ConnectionInfo};
 use howdah_rpc::incoming::{CallerStream, Protocol, incoming};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -18,12 +15,12 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_stream::StreamExt as _;
 use tonic::transport::server::Connected as _;
 use tower::ServiceExt as _;
 
+use super::own_certificates::OwnCertificates;
 use super::restrictions::ClientCertificate;
 
 /// Time limit for receiving the headers of a request. An idle connection is closed after this time,
@@ -32,47 +29,17 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size of the headers, in bytes.
 const MAX_HEADERS: usize = 16 << 10;
 
-/// The certificates of the user for REST, which are read again at each reload.
-#[derive(Clone)]
-pub struct OwnCertificates {
-    files: ServerFiles,
-    acceptor: TlsAcceptor,
-    reloads: watch::Receiver<Arc<Config>>,
-}
-
-impl OwnCertificates {
-    /// # Errors
-    /// If the files cannot be used.
-    pub fn load(
-        files: ServerFiles,
-        reloads: watch::Receiver<Arc<Config>>,
-    ) -> Result<Self, ServerFilesError> {
-        Ok(Self { acceptor: files.load()?.into(), files, reloads })
-    }
-
-    fn acceptor(&mut self) -> TlsAcceptor {
-        if self.reloads.has_changed().unwrap_or(false) {
-            self.reloads.mark_unchanged();
-            match self.files.load() {
-                Ok(config) => self.acceptor = config.into(),
-                Err(why) => tracing::warn!(%why, "REST continues with its previous certificate"),
-            }
-        }
-        self.acceptor.clone()
-    }
-}
-
 /// Accepts connections until the task is aborted. With `own` certificates, `access` must have none.
 pub async fn serve(
     listener: TcpListener,
     access: Access,
-    mut own: Option<OwnCertificates>,
+    own: Option<OwnCertificates>,
     router: Router,
 ) {
     let mut connections = incoming(listener, access, Protocol::Rest);
     while let Some(Ok(connection)) = connections.next().await {
         let ConnectionInfo { caller, .. } = connection.connect_info();
-        match own.as_mut().map(OwnCertificates::acceptor) {
+        match own.as_ref().map(OwnCertificates::acceptor) {
             Some(acceptor) => {
                 tokio::spawn(handle_tls(acceptor, connection, caller, router.clone()))
             }

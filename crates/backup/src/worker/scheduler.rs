@@ -65,7 +65,7 @@ pub fn choose_runner(
                         .is_some()));
         is_able.then(|| Standby { is_synchronous: view.is_sync_standby(&name), lag_bytes, name })
     });
-    Some(schedule::runner(standbys.collect(), leader, attempt))
+    Some(schedule::runner(view.state, standbys.collect(), leader, attempt))
 }
 
 impl Worker {

@@ -46,7 +46,7 @@ pub struct RunnerArgs {
 #[command(group(ArgGroup::new("action").required(true)))]
 #[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct RestoreArgs {
-    /// Restore the commits up to this time, which must have an offset: '2030-05-01 14:30:00+02'
+    /// Restore the commits up to this time, which must have an offset or a zone or a zone: '2030-05-01 14:30:00+02'
     #[arg(long, value_name = "TIME", value_parser = time, group = "action")]
     pub at: Option<Timestamp>,
     /// Restore the WAL up to this position
@@ -91,13 +91,11 @@ pub struct RestoreArgs {
     pub yes: bool,
 }
 
-/// The time zones of the operator's machine and of the server often differ, so neither is assumed.
 pub(super) fn time(text: &str) -> Result<Timestamp, String> {
-    let time = text.replace(" UTC", "Z").parse().ok().filter(|it| *it >= Timestamp::UNIX_EPOCH);
-    time.ok_or_else(|| {
-        "write a time with an offset, for example '2030-05-01 14:30:00+02' or 2030-05-01T12:30:00Z"
-            .to_owned()
-    })
+    let time = howdah_config::time::parse(text).map_err(|why| why.to_string())?;
+    (time >= Timestamp::UNIX_EPOCH)
+        .then_some(time)
+        .ok_or_else(|| "write a time after 1970".to_owned())
 }
 
 fn lsn(text: &str) -> Result<Lsn, String> {

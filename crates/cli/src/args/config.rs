@@ -53,7 +53,7 @@ pub struct EditConfigArgs {
     /// Set a PostgreSQL parameter, for example work_mem=16MB
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = assignment)]
     pub pg: Vec<(String, String)>,
-    /// Merge this YAML or JSON file into the configuration; - means standard input
+    /// Merge this file into the configuration: YAML, JSON, or parameters as pgtune prints them; - means standard input
     #[arg(long, value_name = "FILE", conflicts_with = "replace")]
     pub apply: Option<PathBuf>,
     /// Replace the whole configuration by this file; - means standard input

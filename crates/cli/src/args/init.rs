@@ -34,7 +34,7 @@ pub struct InitArgs {
     /// Restore the first data from the backups in this destination, and store new ones there
     #[arg(long, value_name = "DESTINATION")]
     pub from_backup: Option<String>,
-    /// With --from-backup: restore the commits up to this time, which must have an offset (default: all)
+    /// With --from-backup: restore the commits up to this time, which must have an offset or a zone (default: all)
     #[arg(long, value_name = "TIME", value_parser = super::backup::time, requires = "from_backup")]
     pub at: Option<jiff::Timestamp>,
     /// With --from-backup: name of the archive, if the destination has several

@@ -67,6 +67,8 @@ pub struct FindingView {
     pub(super) remedy: String,
     /// The key has no effect, but nothing is lost by that.
     pub(super) not_needed: bool,
+    #[serde(skip)]
+    pub(super) is_advice: bool,
     /// The complete message: position, key, problem and remedy.
     #[serde(skip)]
     text: String,
@@ -84,6 +86,7 @@ impl Verdict {
             what: "unknown key".to_owned(),
             remedy: "did you mean `name`?".to_owned(),
             not_needed: false,
+            is_advice: false,
             text: String::new(),
         };
         Verdict {
@@ -111,6 +114,7 @@ impl FindingView {
             what: finding.what.clone(),
             remedy: finding.remedy.clone(),
             not_needed: finding.not_needed,
+            is_advice: finding.is_advice,
             text: finding.to_string(),
         }
     }
@@ -137,6 +141,7 @@ impl FindingView {
             what: what.to_owned(),
             remedy: remedy.to_owned(),
             not_needed: false,
+            is_advice: false,
             text,
         }
     }
@@ -235,7 +240,7 @@ async fn withheld_variables(config: &Config) -> Vec<Finding> {
         what: "PostgreSQL does not inherit this variable".to_owned(),
         remedy: "if a subscription, a foreign server or a command in a parameter relies on it, write the value there".to_owned(),
         fails_check: false,
-        not_needed: false,
+        not_needed: false, is_advice: false,
     }
     };
     names.into_iter().map(finding).collect()

@@ -71,6 +71,7 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                     .await
                     .into_iter()
                     .chain(default_memory(&reached.status))
+                    .chain(no_backups(&reached.status))
                     .chain(reached.status.members.iter().filter_map(withheld_variables));
                 findings.extend(advice.map(|problem| ProblemView::of_cluster(&problem)));
                 if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
@@ -92,6 +93,12 @@ fn default_memory(status: &ClusterReport) -> Option<Problem> {
     const LARGE_MB: u64 = 3500;
     let memory_mb = status.members.iter().map(|member| member.facts.untuned_memory_mb).min()??;
     (memory_mb >= LARGE_MB).then_some(Problem::DefaultMemory { memory_mb })
+}
+
+fn no_backups(status: &ClusterReport) -> Option<Problem> {
+    let leader = status.members.iter().find(|member| member.leads())?;
+    let is_own_data = !status.is_standby_cluster();
+    (is_own_data && !leader.facts.settings.as_ref()?.archives).then_some(Problem::NoBackups)
 }
 
 fn withheld_variables(member: &MemberReport) -> Option<Problem> {
@@ -191,6 +198,9 @@ pub(super) fn local_problems(global: &Global) -> (Option<Config>, Vec<ProblemVie
 
 fn local_problem(severity: Severity, view: FindingView) -> ProblemView {
     let what = view.problem().to_owned();
+    if view.is_advice {
+        return ProblemView::of_this_machine(&Problem::DoubtfulValue { what, remedy: view.remedy });
+    }
     let is_error = severity == Severity::Error;
     ProblemView::of_this_machine(&Problem::Configuration { is_error, what, remedy: view.remedy })
 }

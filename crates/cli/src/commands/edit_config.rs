@@ -6,6 +6,7 @@ use std::io::Read;
 use std::path::Path;
 
 use howdah_config::cluster::{from_yaml, patch_for};
+use howdah_config::conf_syntax;
 use howdah_rpc::control::{EditConfigRequest, EditConfigResponse};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -37,7 +38,8 @@ pub(super) async fn run(global: &Global, args: &EditConfigArgs) -> Result<u8, Fa
     if file.is_none() && args.set.is_empty() && args.pg.is_empty() {
         return editor::run(global, &args.review).await;
     }
-    let mut document = file.map_or(Ok(json!({})), |file| read(file))?;
+    let mut document =
+        file.map_or(Ok(json!({})), |file| read_change(file, args.replace.is_some()))?;
     let parameters =
         args.pg.iter().map(|(name, text)| (format!("postgresql.parameters.{name}"), text));
     for (key, text) in args.set.iter().map(|(key, text)| (key.clone(), text)).chain(parameters) {
@@ -47,20 +49,42 @@ pub(super) async fn run(global: &Global, args: &EditConfigArgs) -> Result<u8, Fa
     review(global, &args.review, EditConfigRequest { json, replace, ..Default::default() }).await
 }
 
-/// A parameter's value is text, whatever it looks like. Other keys can have a list or a section in YAML.
+/// A parameter's value is text, as in `postgresql.conf`. Other keys can have a list or a section in YAML.
 fn value(key: &str, text: &str) -> Result<Value, Failure> {
-    let is_yaml = text.starts_with(['[', '{']) && !key.contains("postgresql.parameters.");
     match text {
         "null" => Ok(Value::Null),
-        _ if is_yaml => {
+        _ if key.contains("postgresql.parameters.") => Ok(json!(conf_syntax::value(text))),
+        _ if text.starts_with(['[', '{']) => {
             from_yaml(Path::new(key), text).map_err(|why| Failure::Usage(why.to_string()))
         }
         _ => Ok(json!(text)),
     }
 }
 
+fn mistake_in(file: &Path, why: &dyn std::fmt::Display) -> Failure {
+    Failure::Usage(format!("{}: {why}", file.display()))
+}
+
+/// Reads YAML, or parameters as pgtune prints them.
+fn read_change(file: &Path, replaces_all: bool) -> Result<Value, Failure> {
+    let text = read_text(file)?;
+    match conf_syntax::parameters(&text) {
+        None => keys_in(file, &text),
+        Some(_) if replaces_all => Err(mistake_in(
+            file,
+            &"contains only parameters, so all other settings would be reset; use --apply",
+        )),
+        Some(Ok(parameters)) => Ok(json!({ "postgresql": { "parameters": parameters } })),
+        Some(Err(why)) => Err(mistake_in(file, &why)),
+    }
+}
+
 pub(super) fn read(file: &Path) -> Result<Value, Failure> {
-    let usage = |why: &dyn std::fmt::Display| Failure::Usage(format!("{}: {why}", file.display()));
+    keys_in(file, &read_text(file)?)
+}
+
+fn read_text(file: &Path) -> Result<String, Failure> {
+    let usage = |why: &dyn std::fmt::Display| mistake_in(file, why);
     let source: Box<dyn Read> = match file.to_str() {
         Some("-") => Box::new(std::io::stdin()),
         _ => Box::new(std::fs::File::open(file).map_err(|why| usage(&why))?),
@@ -71,10 +95,13 @@ pub(super) fn read(file: &Path) -> Result<Value, Failure> {
     {
         return Err(usage(&format!("is larger than {MAX_FILE} bytes")));
     }
-    let text = howdah_pki::text::decode(&bytes).map_err(|why| usage(&why))?;
-    match from_yaml(file, &text).map_err(|why| Failure::Usage(why.to_string()))? {
+    howdah_pki::text::decode(&bytes).map_err(|why| usage(&why))
+}
+
+fn keys_in(file: &Path, text: &str) -> Result<Value, Failure> {
+    match from_yaml(file, text).map_err(|why| Failure::Usage(why.to_string()))? {
         Value::Object(keys) if !keys.is_empty() => Ok(keys.into()),
-        _ => Err(usage(&"contains no keys; write them as `howdah show-config` does")),
+        _ => Err(mistake_in(file, &"contains no keys; write them as `howdah show-config` does")),
     }
 }
 

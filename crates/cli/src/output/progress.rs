@@ -54,8 +54,12 @@ pub fn checks(checks: &[Check]) -> String {
     let rows: Vec<Vec<String>> = checks
         .iter()
         .flat_map(|check| {
-            let (met, mut lines) =
-                (if check.met { "met" } else { "NOT MET" }, check.detail.lines());
+            let met = match (check.met, check.cost()) {
+                (false, _) => "NOT MET",
+                (true, Some(_)) => "note",
+                (true, None) => "met",
+            };
+            let mut lines = check.detail.lines();
             let first = [met, &check.name, lines.next().unwrap_or_default()];
             [first]
                 .into_iter()

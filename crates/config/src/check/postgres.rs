@@ -160,6 +160,14 @@ impl<'a> Checker<'a> {
             Some(value) => !replaces_tls("ssl", value),
             None => own.is_some() || all.iter().any(|(name, value)| replaces_tls(name, value)),
         };
+        // A member starts without the CA of the clients, so this is only a warning.
+        let client_ca = all.get("ssl_ca_file").filter(|name| own.is_some() && !name.is_empty());
+        let client_ca = client_ca.map(|name| config.postgresql.data_dir.join(name));
+        if let Some(Err(why)) = client_ca.map(|path| howdah_pki::foreign::certificates_in(&path)) {
+            let what =
+                one_line(&format!("no client can log in with a certificate of this CA ({why})"));
+            self.warn(&self.key_of("ssl_ca_file"), what, "provide the file on each member");
+        }
         // Howdah's certificates replace the first three files.
         let used = TLS_FILES.into_iter().skip(if own.is_some() { 3 } else { 0 });
         for (name, default) in used.filter(|_| is_on) {

@@ -15,10 +15,13 @@ use crate::{
     Config, ConfigError, Finding, SourceFile, bootstrap, parameters, standby_cluster, translate,
 };
 
-const PREFIX: &str = "bootstrap.dcs.";
-const PARAMETERS: &str = "postgresql.parameters.";
+pub(super) const PREFIX: &str = "bootstrap.dcs.";
+pub(super) const PARAMETERS: &str = "postgresql.parameters.";
 /// After a mistake such as 5000 for 5 s, a failover would take hours.
 const MAX_TTL: Duration = Duration::from_secs(3600);
+/// PostgreSQL has about 400 parameters. With thousands, each reload keeps all of its sessions busy for seconds.
+const MAX_PARAMETERS: usize = 1000;
+const MAX_NAME_BYTES: usize = 200;
 
 #[derive(Clone, Debug)]
 pub enum Edit {
@@ -62,6 +65,7 @@ pub fn edit(
             document(&settings)
         }
     };
+    check_limits(&wanted, current)?;
     restore_secrets(&mut wanted, current);
     let (known, (mut settings, mut findings)) =
         (read(&document(current), current, config).1, read(&wanted, current, config));
@@ -80,6 +84,27 @@ pub fn edit(
     if errors.is_empty() { Ok(Edited { settings, warnings }) } else { Err(errors) }
 }
 
+/// Comes before the other checks, whose time grows with the input. What the cluster has already may stay.
+fn check_limits(wanted: &Json, current: &Settings) -> Result<(), Vec<Finding>> {
+    let Some(Json::Object(parameters)) = wanted.pointer("/postgresql/parameters") else {
+        return Ok(());
+    };
+    let (report, key) = (Report::new(PathBuf::new(), BTreeMap::new()), "postgresql.parameters");
+    if parameters.len() > MAX_PARAMETERS.max(current.parameters.len()) {
+        let what =
+            format!("has {} parameters, but the limit is {MAX_PARAMETERS}", parameters.len());
+        report.error(&Place::Whole, key, what, "keep the application's values in a table");
+    }
+    let is_too_long =
+        |name: &&String| name.len() > MAX_NAME_BYTES && !current.parameters.contains_key(*name);
+    if let Some(name) = parameters.keys().find(is_too_long) {
+        let what = format!("a name has {} bytes, but the limit is {MAX_NAME_BYTES}", name.len());
+        report.error(&Place::Whole, key, what, "correct the name");
+    }
+    let (errors, _) = report.into_findings();
+    if errors.is_empty() { Ok(()) } else { Err(errors) }
+}
+
 fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settings, Vec<Finding>) {
     let mut report = Report::new(PathBuf::new(), BTreeMap::new());
     report.origin.set(Origin::Edit);
@@ -93,6 +118,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     bootstrap::check_size(&section, &settings);
     section.report_unknown_keys();
     check_rules(&settings, &report);
+    super::overruled::warn(&settings, config, &report);
     let major = config.and_then(|it| howdah_postgres::install::data_major(&it.postgresql.data_dir));
     if !major.is_some_and(howdah_postgres::versions::decodes_on_demand) {
         check_wal_level(&settings, current, &report);

@@ -36,6 +36,12 @@ pub(crate) const ONLY_CLUSTER_WIDE: [&str; 10] = [
     "wal_level",
 ];
 
+/// The messages for keys whose function is lost. `howdah import` leaves these keys out.
+pub(crate) const PARAMETERS_BY_ROLE: &str =
+    "parameters for only one role are not supported, so these have no effect";
+pub(crate) const SITE: &str =
+    "has no effect; a zone of Howdah fails over automatically, as a site of Patroni does";
+
 /// The message for a key.
 #[derive(Clone, Copy)]
 pub enum Advice {

@@ -72,6 +72,7 @@ impl Report {
             remedy: one_line(remedy),
             fails_check: true,
             not_needed: false,
+            is_advice: false,
         }
     }
 
@@ -95,6 +96,12 @@ impl Report {
     pub(crate) fn warn(&self, place: &Place, key: &str, what: impl Into<String>, remedy: &str) {
         let finding = self.finding(place, key, what.into(), remedy);
         self.warnings.borrow_mut().push(Finding { fails_check: false, ..finding });
+    }
+
+    /// Reports a valid value that is probably not meant as it is written.
+    pub(crate) fn doubt(&self, place: &Place, key: &str, what: &str, remedy: &str) {
+        let finding = self.finding(place, key, what.to_owned(), remedy);
+        self.warnings.borrow_mut().push(Finding { fails_check: false, is_advice: true, ..finding });
     }
 
     /// Reports a key that has no effect, although nothing is lost by that.

@@ -32,6 +32,9 @@ impl Section<'_> {
 
     fn unknown(&self, entry: &Entry, known: &[&str]) {
         let (report, place) = (self.report, &entry.place);
+        if report.origin.get() == Origin::Patroni && self.is_of_later_patroni(entry) {
+            return;
+        }
         // In `{password: a,b}`, the end of the password becomes a key without a value.
         let has_password = self.entries.iter().any(|entry| entry.key == "password");
         let (path, what, remedy) = if has_password && matches!(entry.node.value, Value::Null) {
@@ -58,9 +61,42 @@ impl Section<'_> {
         }
     }
 
+    /// Reports a key that recent versions of Patroni evaluate. Earlier versions of Howdah have started with these, so none
+    /// prevents the start.
+    fn is_of_later_patroni(&self, entry: &Entry) -> bool {
+        let (report, place, path) = (self.report, &entry.place, self.path(&entry.key));
+        let by_role =
+            |role| entry.key.strip_suffix(role).filter(|_| self.path.ends_with("postgresql"));
+        match ["_primary", "_replica", "_standby_leader"].into_iter().find_map(by_role) {
+            Some(list @ ("pg_hba" | "pg_ident")) => {
+                let remedy = format!(
+                    "move the lines that should always apply to `{list}`, and remove this key"
+                );
+                report.fail_check(
+                    place,
+                    &path,
+                    "lines for only one role are not supported",
+                    &remedy,
+                );
+            }
+            Some("parameters") => {
+                let remedy = "move those that should always apply to `parameters`";
+                report.warn(place, &path, patroni::PARAMETERS_BY_ROLE, remedy);
+            }
+            _ if path == "site" => {
+                report.warn(place, &path, patroni::SITE, "write it as `tags.zone`")
+            }
+            _ => return false,
+        }
+        true
+    }
+
     /// A remedy that names the key which the user probably meant.
     fn intended(&self, key: &str, known: &[&str]) -> Option<String> {
         let elsewhere = match (self.path.as_str(), key) {
+            ("", "site") => {
+                return Some("write it as `tags.zone`, or see docs/sites.md".to_owned());
+            }
             ("", "pg_hba") => Some("bootstrap.pg_hba".to_owned()),
             ("postgresql" | "bootstrap.dcs.postgresql", _) if parameters::exists(key) => {
                 Some(self.path(&format!("parameters.{key}")))

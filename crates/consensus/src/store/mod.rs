@@ -49,7 +49,7 @@ pub enum OpenError {
     ForeignScope { dir: PathBuf, found: String, wanted: String },
     #[error(
         "{} belongs to member `{found}`, but the configuration names member `{wanted}`; correct \
-         `name`, or choose another directory",
+         `name`, or choose another directory (to rename a member, see docs/members.md)",
         dir.display()
     )]
     ForeignMember { dir: PathBuf, found: String, wanted: String },

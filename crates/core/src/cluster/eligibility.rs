@@ -9,7 +9,7 @@ use crate::cluster::format1::Format1Text;
 use crate::cluster::peer::PeerView;
 use crate::cluster::sync::Standby;
 use crate::cluster::sync::choose::Mode;
-use crate::cluster::{Ballot, ClusterState};
+use crate::cluster::{Ballot, ClusterState, Unfit};
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
 use crate::level::{V0_4_0, levels};
 use crate::safety_rules::safety_rules;
@@ -52,6 +52,8 @@ pub enum Ineligible {
     LacksExtension,
     /// The member is at this site, which is not the active one.
     OtherSite(String),
+    /// See `Ballot::unfit`.
+    Unfit(Unfit),
     #[serde(untagged)]
     Format1(Format1Text),
 }
@@ -65,6 +67,7 @@ levels!(enum Ineligible {
     ],
     V0_3_0: [UnknownOrigin, OtherCollation],
     V0_4_0: [LacksExtension, OtherSite],
+    V0_6_0: [Unfit],
 });
 
 /// The decisions of an operator that keep a member from leading, whatever the state of its server and its data. A client
@@ -104,6 +107,7 @@ pub enum Requirement {
     HasRecentWal,
     HasSameCollation,
     HasExtensions,
+    IsFit,
 }
 
 /// What is known of a candidate, in addition to the replicated state.
@@ -143,6 +147,7 @@ impl<'a> Evidence<'a> {
                 R::HasRecentWal,
                 R::HasSameCollation,
                 R::HasExtensions,
+                R::IsFit,
             ],
             Self::Switchover { .. } => &[
                 R::IsMember,
@@ -245,21 +250,21 @@ pub fn backlog_steps(bytes: u64, is_blocked: bool) -> u64 {
 }
 
 /// The best target of a switchover from a leader whose WAL ends at `written`. `ready` returns the status of a member that can
-/// take over. The highest priority decides, then the permanent slots, then the least WAL to replay, and then the first name.
+/// take over. Fitness decides, then the highest priority, the permanent slots, the least WAL to replay, and the first name.
 pub fn preferred_candidate(
     state: &ClusterState,
     written: Lsn,
     ready: impl Fn(&MemberName) -> Option<PeerView>,
 ) -> Option<&MemberName> {
-    let alike = state
-        .members
-        .iter()
-        .filter(|(name, _)| !state.changes_collation(name) && !state.lacks_extension(name));
-    let ranks = alike.filter_map(|(name, member)| {
+    let ranks = state.members.iter().filter_map(|(name, member)| {
+        let unfitness = state.unfitness(name);
+        if unfitness.is_some_and(Unfit::prevents_switchover) {
+            return None;
+        }
         let PeerView { replayed, position, facts, .. } = ready(name)?;
         let lag = written.bytes_since(replayed.unwrap_or(position.lsn)) / LAG_STEP_BYTES;
         let priority = Reverse(member.tags.failover_priority);
-        Some((priority, facts.lacks_slot, lag, facts.is_replay_blocked, name))
+        Some((unfitness, priority, facts.lacks_slot, lag, facts.is_replay_blocked, name))
     });
     ranks.min().map(|(.., name)| name)
 }
@@ -286,27 +291,9 @@ impl ClusterState {
             && (self.are_at_same_site(leader, standby) || !safety_rules().site_commits)
     }
 
-    /// Whether this member sorts text differently than the indexes assume, although the last leader does not.
-    pub fn changes_collation(&self, member: &MemberName) -> bool {
-        self.has_other_collation(member) && !self.leader_has_other_collation()
-    }
-
-    /// Whether this member lacks an extension that a database uses and the last leader has.
-    pub fn lacks_extension(&self, member: &MemberName) -> bool {
-        self.members.get(member).is_some_and(|it| it.tags.lacks_extension_of(self.leader_tags()))
-    }
-
     /// The tags of the last leader.
     pub fn leader_tags(&self) -> Option<&crate::cluster::Tags> {
         Some(&self.members.get(&self.leader.as_ref()?.holder)?.tags)
-    }
-
-    pub fn leader_has_other_collation(&self) -> bool {
-        self.leader.as_ref().is_some_and(|record| self.has_other_collation(&record.holder))
-    }
-
-    fn has_other_collation(&self, member: &MemberName) -> bool {
-        self.members.get(member).is_some_and(|record| record.tags.has_other_collation())
     }
 }
 
@@ -360,15 +347,17 @@ impl Requirement {
             Self::HasRecentWal => behind(state, evidence),
             Self::HasSameCollation => {
                 let stated = evidence.ballot().map(|ballot| ballot.other_collation);
-                let differs = stated.unwrap_or_else(|| state.changes_collation(member));
+                let differs =
+                    stated.unwrap_or_else(|| state.is_unfit_for(member, Unfit::OtherCollation));
                 differs.then_some(Ineligible::OtherCollation)
             }
             Self::HasExtensions => {
                 let stated = evidence.ballot().map(|ballot| ballot.lacks_extension);
                 stated
-                    .unwrap_or_else(|| state.lacks_extension(member))
+                    .unwrap_or_else(|| state.is_unfit_for(member, Unfit::MissingExtension))
                     .then_some(Ineligible::LacksExtension)
             }
+            Self::IsFit => evidence.ballot()?.unfit.map(Ineligible::Unfit),
             Self::PassesOwnChecks
             | Self::DidNotFailInLastLease
             | Self::HasRelatedData

@@ -394,7 +394,11 @@ fn ineligible(reason: &Ineligible) -> String {
         I::NotStreaming => write!(text, "it does not stream from this leader"),
         I::BarrierPending => write!(text, "this leader has not passed its barrier yet"),
         I::NotSynchronous => write!(text, "commits do not wait for it"),
-        I::UnknownOrigin | I::OtherCollation | I::LacksExtension | I::OtherSite(_) => {
+        I::UnknownOrigin
+        | I::OtherCollation
+        | I::LacksExtension
+        | I::OtherSite(_)
+        | I::Unfit(_) => {
             write!(text, "{reason}")
         }
         I::Format1(stored) => write!(text, "{stored}"),

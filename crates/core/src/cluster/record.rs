@@ -132,6 +132,10 @@ pub struct Ballot {
     /// The member lacks an extension that a database uses. The ballot wins only if no other can.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_extension: bool,
+    /// Any other reason why the member is not fit to lead. The ballot wins only if no other can, or if an operator has named
+    /// the member. Feature level 6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unfit: Option<crate::cluster::Unfit>,
     /// The member has no copy of a permanent logical slot. Among equals, it comes last.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_slot: bool,
@@ -153,7 +157,7 @@ levels!(struct Ballot { ineligible });
 impl Ballot {
     /// Whether the ballot wins only if no other can.
     pub fn is_last_resort(&self) -> bool {
-        self.non_electable || self.lacks_extension || self.other_collation
+        self.non_electable || self.unfitness().is_some()
     }
 
     /// Removes what members of this feature level would not store.
@@ -167,6 +171,9 @@ impl Ballot {
         }
         if level < crate::level::V0_4_0 {
             (self.written_to, self.backlog, self.lacks_extension) = (None, 0, false);
+        }
+        if level < crate::level::V0_6_0 {
+            self.unfit = None;
         }
     }
 }

@@ -108,8 +108,8 @@ impl Plan {
     pub fn candidates(&self, state: &ClusterState) -> BTreeSet<Standby> {
         let candidate = |survivor: &Survivor| {
             let name = state.members.get_key_value(&survivor.name)?.0;
-            let may_lead =
-                state.restrictions(name).permit_leading() && !state.changes_collation(name);
+            let may_lead = state.restrictions(name).permit_leading()
+                && !state.is_unfit_for(name, super::Unfit::OtherCollation);
             let data_id = survivor.data_id.filter(|_| may_lead || state.feature_level >= V0_4_0)?;
             Some(Standby { member: survivor.name.clone(), data_id })
         };

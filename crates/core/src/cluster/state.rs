@@ -186,6 +186,11 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
+    /// Whether the cluster is new, and no standby has been synchronous yet. The first leader needs two changes to admit clients.
+    pub fn awaits_first_standby(&self) -> bool {
+        self.epoch() == Epoch(1) && matches!(self.sync, SyncState::Async { generation: ..=2, .. })
+    }
+
     /// The epoch of the leader record; zero before the first data exists.
     pub fn epoch(&self) -> Epoch {
         self.leader.as_ref().map(|record| record.epoch).unwrap_or_default()

@@ -8,8 +8,6 @@ use crate::ids::MemberName;
 
 /// Tags that Howdah sets, or that it reads although they have no field.
 const LEAVING: &str = "leaving";
-pub const OTHER_COLLATION: &str = "other_collation";
-const MISSING_EXTENSIONS: &str = "missing_extensions";
 pub const ZONE: &str = "zone";
 pub const NODE: &str = "node";
 const DELAYED: &str = "delayed_replay";
@@ -54,40 +52,6 @@ impl Tags {
     pub fn leaving(mut self) -> Self {
         self.other.insert(LEAVING.to_owned(), "true".to_owned());
         Self { nosync: true, noloadbalance: true, clonefrom: false, failover_priority: 0, ..self }
-    }
-
-    /// The member's libraries sort text differently than the indexes assume.
-    pub fn has_other_collation(&self) -> bool {
-        self.other.get(OTHER_COLLATION).is_some_and(|value| value == "true")
-    }
-
-    /// The tags of such a member. It serves no readers, because a search in an index could miss rows, unless the leader
-    /// differs, too: clients would then gain nothing.
-    #[must_use]
-    pub fn with_other_collation(mut self, leader_differs: bool) -> Self {
-        self.other.insert(OTHER_COLLATION.to_owned(), "true".to_owned());
-        Self { noloadbalance: self.noloadbalance || !leader_differs, ..self }
-    }
-
-    /// The extensions that a database uses, but that are not installed on the member's machine.
-    pub fn missing_extensions(&self) -> impl Iterator<Item = &str> {
-        self.other.get(MISSING_EXTENSIONS).into_iter().flat_map(|names| names.split(','))
-    }
-
-    /// The tags of a member that lacks these extensions. It serves no readers, unless the leader lacks them, too.
-    #[must_use]
-    pub fn with_missing_extensions(mut self, names: &[String], leader: Option<&Self>) -> Self {
-        if !names.is_empty() {
-            self.other.insert(MISSING_EXTENSIONS.to_owned(), names.join(","));
-        }
-        Self { noloadbalance: self.noloadbalance || self.lacks_extension_of(leader), ..self }
-    }
-
-    /// Whether the member lacks an extension that the leader has.
-    pub(crate) fn lacks_extension_of(&self, leader: Option<&Self>) -> bool {
-        let leader_lacks =
-            |name| leader.is_some_and(|it| it.missing_extensions().any(|other| other == name));
-        !self.missing_extensions().all(leader_lacks)
     }
 }
 

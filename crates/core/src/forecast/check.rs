@@ -1,11 +1,11 @@
 //! The preconditions of an operation, as `--dry-run` lists them.
 
-use crate::cluster::OperationError;
 use crate::cluster::activity::Activity;
 use crate::cluster::command::Rejection;
 use crate::cluster::eligibility::{Ineligible, Requirement};
+use crate::cluster::{OperationError, Unfit};
 use crate::ids::MemberName;
-use crate::status::LeftBehind;
+use crate::status::{LeftBehind, SettingDifferences};
 
 /// One precondition of an operation, as `--dry-run` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +61,10 @@ pub enum Precondition {
     PhysicalSlots,
     /// Not a condition: names the tables that are empty on the new leader.
     UnloggedTables,
+    /// Names a candidate that is not fit to lead. It is a condition only for a switchover, and for a serious reason.
+    Fitness,
+    /// Not a condition: names the settings that have other values on a candidate.
+    SameSettings,
 }
 
 /// What a check found.
@@ -96,6 +100,13 @@ pub enum Found {
     Cancelled(Activity),
     Loss(PossibleLoss),
     LeftBehind(LeftBehind),
+    Unfit {
+        member: MemberName,
+        reason: Unfit,
+        /// The extensions, databases or settings that are concerned.
+        names: Vec<String>,
+    },
+    OtherSettings(SettingDifferences),
 }
 
 /// What an unplanned change of leader may lose.

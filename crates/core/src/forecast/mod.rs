@@ -2,6 +2,7 @@
 
 mod admission;
 mod check;
+mod fitness;
 mod preconditions;
 mod prospect;
 mod removal;

@@ -80,10 +80,13 @@ impl ClusterView<'_> {
                 checks.extend(self.catch_up(name));
                 checks.extend(self.pause());
                 checks.extend(self.check_if_unmet(Requirement::HasExtensions, name));
+                checks.extend(self.fitness_for_switchover(name));
             }
             None => {
                 let unmet = Some(OperationError::NoCandidate);
                 checks.push(check(Precondition::HasCandidate, Found::Members(Vec::new()), unmet));
+                let standbys = self.state.members.keys().filter(|name| Some(*name) != leader);
+                checks.extend(standbys.filter_map(|name| self.fitness(name)));
             }
         }
         checks.extend(self.losses(candidate));
@@ -95,14 +98,13 @@ impl ClusterView<'_> {
         let is_awaited = |name: &MemberName| {
             self.recent_peer(name).is_some_and(|status| is_nearly_ready(self.state, name, &status))
         };
-        self.leader().is_some()
-            && match named {
-                Some(name) => is_awaited(name),
-                None => {
-                    self.switchover_checks(None, None).1.is_none()
-                        && self.state.members.keys().any(is_awaited)
-                }
-            }
+        if self.leader().is_none() {
+            return false;
+        }
+        match self.switchover_checks(None, named).1 {
+            Some(name) => is_awaited(&name) || self.has_unchecked_databases(&name),
+            None => self.state.members.keys().any(is_awaited),
+        }
     }
 
     /// The best target of a switchover among the members that meet the condition.
@@ -140,9 +142,11 @@ impl ClusterView<'_> {
             .cloned()
             .collect();
         let loss = Found::Loss(self.possible_loss(&candidates, allow_data_loss));
-        let left_behind = self.losses(
-            candidates.iter().filter(|possible| candidate.is_none_or(|name| name == *possible)),
-        );
+        let winners =
+            candidates.iter().filter(|possible| candidate.is_none_or(|name| name == *possible));
+        let mut left_behind: Vec<Check> =
+            winners.clone().filter_map(|it| self.fitness(it)).collect();
+        left_behind.extend(self.losses(winners));
         if let Some(name) = candidate {
             checks.extend(self.failover_candidate(name, allow_data_loss));
         } else {
@@ -307,9 +311,11 @@ impl ClusterView<'_> {
             };
             check(subject, Found::LeftBehind(lost), None)
         };
-        self.left_behind(candidates)
+        let candidates: Vec<&MemberName> = candidates.into_iter().collect();
+        self.left_behind(candidates.iter().copied())
             .into_iter()
             .map(as_check)
+            .chain(candidates.iter().filter_map(|name| self.other_settings(name)))
             .chain(self.discarded_work())
             .collect()
     }
@@ -395,7 +401,7 @@ impl ClusterView<'_> {
     }
 }
 
-fn not_ready(candidate: &MemberName, reason: Ineligible) -> OperationError {
+pub(super) fn not_ready(candidate: &MemberName, reason: Ineligible) -> OperationError {
     match reason {
         Ineligible::NotAMember => OperationError::NoSuchMember { member: candidate.0.clone() },
         Ineligible::AlreadyLeader => OperationError::IsLeader { member: candidate.clone() },

@@ -38,7 +38,8 @@ impl ClusterView<'_> {
         let able =
             self.state.members.keys().filter(|name| self.why_not_standby_leader(name).is_none());
         let able = able.filter(|name| site.is_none() || self.state.site_of(name) == site);
-        let best = able.rev().max_by_key(|name| self.recent_status(name).map(|it| it.position));
+        let position = |name| self.recent_status(name).map(|status| status.position);
+        let best = able.rev().max_by_key(|name| (self.state.is_fit(name), position(name)));
         let candidate = named_candidate.or(best);
         let unmet = candidate
             .map_or(Some(OperationError::NoCandidate), |name| self.why_not_standby_leader(name));

@@ -89,13 +89,14 @@ impl ClusterView<'_> {
     fn ballot_of(&self, name: &MemberName) -> Option<Ballot> {
         let status = self.recent_status(name).filter(|_| self.remains(name))?;
         let has_data = !matches!(status.data, Some(PeerData::Empty | PeerData::Unusable));
-        has_data.then(|| Ballot {
+        let mut ballot = has_data.then(|| Ballot {
             data_id: status.data_id,
             position: self.recent_peer(name).map_or(status.position, |peer| peer.position),
             ineligible: self.why_not_ready(name),
-            lacks_extension: self.state.lacks_extension(name),
             ..Ballot::default()
-        })
+        })?;
+        ballot.state_fitness(self.state, name);
+        Some(ballot)
     }
 
     fn why_not_ready(&self, name: &MemberName) -> Option<Ineligible> {
@@ -111,6 +112,8 @@ impl ClusterView<'_> {
             name,
             &Evidence::Replacement { status: status.as_ref(), written },
         )
+        // A leader does not give way to such a member, but it wins an election if no other can.
+        .filter(|why| *why != Ineligible::OtherCollation)
         .or(is_stranded.then_some(Ineligible::NotStreaming))
     }
 }

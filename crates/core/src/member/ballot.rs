@@ -24,7 +24,7 @@ impl Member {
         {
             position = Position { timeline: fork.timeline, lsn: fork.end };
         }
-        Ballot {
+        let mut ballot = Ballot {
             incarnation: self.lease.incarnation,
             data_id: self.identity().data_id,
             position,
@@ -34,14 +34,15 @@ impl Member {
             priority: tags.map(|tags| tags.failover_priority).unwrap_or_default(),
             unknown_origin: !self.has_known_origin(),
             restarted: !self.evidence.has_caught_up,
-            other_collation: self.state.changes_collation(&self.config.me),
-            lacks_extension: self.state.lacks_extension(&self.config.me),
             lacks_slot: self.server().is_some_and(|it| it.lacks_slot),
             backlog: self.server().map_or(0, |it| {
                 backlog_steps(it.received.bytes_since(it.replayed), it.replay == Replay::Blocked)
             }),
             written_to: (position != found.position).then_some(found.position.lsn),
-        }
+            ..Ballot::default()
+        };
+        ballot.state_fitness(&self.state, &self.config.me);
+        ballot
     }
 
     /// The position that this member stated in its ballot for this epoch.

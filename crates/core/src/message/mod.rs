@@ -8,6 +8,7 @@ mod backup;
 mod clients;
 mod event;
 pub mod explain;
+mod fitness;
 mod journal;
 mod membership;
 mod operation;

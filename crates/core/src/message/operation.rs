@@ -434,6 +434,8 @@ impl Display for Precondition {
             Self::SlotCopies => "copies of logical slots",
             Self::PhysicalSlots => "physical slots",
             Self::UnloggedTables => "unlogged tables",
+            Self::Fitness => "fitness to lead",
+            Self::SameSettings => "settings",
             Self::Candidate(requirement) => match requirement {
                 Requirement::IsMember => "the candidate is a member",
                 Requirement::IsNotLeader => "the candidate is not the leader",
@@ -453,6 +455,7 @@ impl Display for Precondition {
                 Requirement::HasSameCollation => "the candidate sorts text as the leader does",
                 Requirement::IsAtActiveSite => "the candidate is at the active site",
                 Requirement::HasExtensions => "the candidate has the extensions in use",
+                Requirement::IsFit => "the candidate is fit to lead",
                 Requirement::HasRecentWal => "the candidate's lag is within the limit",
                 Requirement::DidNotFailInLastLease
                 | Requirement::HasRelatedData
@@ -514,6 +517,18 @@ impl Display for Found {
             }
             Self::Loss(loss) => loss.fmt(f),
             Self::LeftBehind(lost) => lost.fmt(f),
+            Self::Unfit { member, reason, names } => {
+                write!(f, "{member} is not fit to lead, because {reason}")?;
+                if names.is_empty() {
+                    Ok(())
+                } else {
+                    write!(f, " ({})", crate::text::plain(&names.join(", ")))
+                }
+            }
+            Self::OtherSettings(differences) => {
+                let (standby, remedy) = (&differences.standby, differences.remedy());
+                write!(f, "{standby} would change {differences}; to avoid that, {remedy}")
+            }
         }
     }
 }

@@ -315,6 +315,7 @@ impl Display for Ineligible {
             Self::NotSynchronous => f.write_str("not a synchronous standby"),
             Self::OtherSite(site) => write!(f, "it is at site {site}; to move the cluster there, use `howdah switchover --site {site}`"),
             Self::LacksExtension => f.write_str("it lacks an extension that a database uses (`howdah doctor` names it)"),
+            Self::Unfit(why) => write!(f, "{why} (`howdah doctor` has the details)"),
             Self::OtherCollation => f.write_str(
                 "it sorts text differently than the indexes assume (see `howdah switchover --allow-collation-change`)",
             ),

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use crate::cluster::eligibility::is_nearly_ready;
 use crate::cluster::operation::{LocalRefusal, OperationError, Success, WaitingFor};
 use crate::cluster::schedule::MAX_DELAY_MS;
 use crate::cluster::sequence::{Kind, Start, Step, StepResult, Task};
+use crate::cluster::{Ineligible, Unfit};
 use crate::forecast::{first_unmet, uncopied_slots};
 use crate::ids::{Epoch, Lsn, MemberName, WallTime};
 use crate::status::{ClusterView, MemberState, Readiness};
@@ -13,6 +15,11 @@ use crate::status::{ClusterView, MemberState, Readiness};
 const PATIENCE: Duration = Duration::from_secs(120);
 /// A server that has not answered a probe after this time is stuck in its start.
 const FIRST_PROBE: Duration = Duration::from_secs(10);
+/// How long a step waits for the first checks after a start. With many databases on a slow disk, they can take longer, which
+/// must not end the restart.
+const FIRST_CHECKS: Duration = Duration::from_secs(60);
+/// A standby whose restart has repaired it becomes fit within this time.
+const REPEATED_CHECKS: Duration = Duration::from_secs(15);
 
 /// What a step asks the agent of its own member to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +145,13 @@ impl Turn<'_> {
         let may_lead = |name: &MemberName| name != leader && state.may_lead(name);
         let can_succeed =
             if takes_over { may_lead(member) } else { state.members.keys().any(may_lead) };
+        if let Some(why) = self.only_unfit_successors(leader).filter(|_| !takes_over) {
+            return if self.waited < REPEATED_CHECKS {
+                Verdict::Blocked(why)
+            } else {
+                Verdict::End(Err(why))
+            };
+        }
         let lost_slots = || uncopied_slots(&checks).map(OperationError::MayLoseSlots);
         let candidate = match (first_unmet(&checks).or_else(lost_slots), candidate) {
             (None, Some(candidate)) => candidate,
@@ -147,8 +161,36 @@ impl Turn<'_> {
         if let Some(why) = view.collation_check(&candidate).and_then(|check| check.unmet) {
             return Verdict::End(Err(why));
         }
+        if view.has_unchecked_databases(&candidate) && self.waited < FIRST_CHECKS {
+            return Verdict::Wait;
+        }
+        // A short pause is better for the application than a leader that is not fit.
+        if !takes_over && state.unfitness(&candidate) > state.unfitness(leader) {
+            let will_be_better = |name: &MemberName| {
+                let status = view.recent_peer(name).filter(|_| state.is_fit(name));
+                status.is_some_and(|status| is_nearly_ready(state, name, &status))
+            };
+            let waits = state.members.keys().any(will_be_better) && self.waited < FIRST_CHECKS;
+            return if waits { Verdict::Wait } else { Verdict::End(Ok(None)) };
+        }
         let switchover = Some((leader.clone(), candidate));
         Verdict::Begin(Start { before: state.epoch().0, switchover, ..Start::default() })
+    }
+
+    /// The reason of the first standby, if a switchover to each one that may lead would be refused because it is not fit.
+    fn only_unfit_successors(&self, leader: &MemberName) -> Option<OperationError> {
+        let state = self.view.state;
+        let refusal = |name: &MemberName| {
+            let reason = match state.unfitness(name).filter(|it| it.prevents_switchover())? {
+                Unfit::MissingExtension => Ineligible::LacksExtension,
+                Unfit::OtherCollation => Ineligible::OtherCollation,
+                other => Ineligible::Unfit(other),
+            };
+            Some(OperationError::CandidateNotReady { member: name.clone(), reason })
+        };
+        let successors =
+            state.members.keys().filter(|name| *name != leader && state.may_lead(name));
+        successors.map(refusal).collect::<Option<Vec<_>>>()?.into_iter().next()
     }
 
     fn follow_switchover(&self, start: &Start) -> Verdict {
@@ -236,8 +278,11 @@ impl Turn<'_> {
             return Verdict::Begin(Start { before: agent.started_at.0, ..Start::default() });
         };
         let is_new = agent.started_at.0 != start.before;
+        // The operator's next command may be one that restarts the servers with pending parameters.
+        let has_looked = !own.facts.has_unchecked_settings || self.waited >= FIRST_CHECKS;
+        let is_back = own.readiness == Some(Readiness::Ready) && has_looked;
         match self.answer {
-            _ if is_new && (!was_ready || own.readiness == Some(Readiness::Ready)) => {
+            _ if is_new && (!was_ready || is_back) => {
                 let (member, version) = (self.view.me.clone(), agent.version.clone());
                 Verdict::End(Ok(Some(Success::AgentRestarted { member, version })))
             }

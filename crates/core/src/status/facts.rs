@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Clients, Delay, UnloggedTables};
+use super::{Clients, Delay, OwnSettings, UnloggedTables};
 use crate::ids::{Epoch, Lsn, MemberName, WallTime};
+use crate::text::Diagnostic;
 
 /// Every viewer can read these facts, so they must contain no secrets. A fact that the sender's version does not know has
 /// its default value. Facts on which decisions depend are in [`PeerFacts`](crate::cluster::peer::PeerFacts).
@@ -77,6 +78,18 @@ pub struct MemberFacts {
     /// `None` without `apply_file`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileFacts>,
+    /// `None` until its running server was asked, and before version 0.6.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<OwnSettings>,
+    /// Its list of pending parameters is older than its configuration files.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unchecked_settings: bool,
+    /// Its tags do not show yet whether the databases of its running server work.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unchecked_databases: bool,
+    /// For each member whose PostgreSQL it has tried to reach: why that has failed, if it has.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub tried_servers: BTreeMap<MemberName, Option<Diagnostic>>,
 }
 
 /// The file that `apply_file` names, as this member has read it last.

@@ -12,6 +12,7 @@ mod left_behind;
 mod member_report;
 mod names;
 mod outage_watch;
+mod own_settings;
 pub mod problem;
 mod progress;
 mod raft;
@@ -33,6 +34,9 @@ pub use member_report::{Lag, MemberReport, PendingChange};
 pub(crate) use names::named;
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
 pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
+pub use own_settings::{
+    OwnSettings, OwnValue, SettingDifference, SettingDifferences, SettingSource,
+};
 pub use problem::{Detector, Problem, ProblemStore};
 pub use progress::{Delay, DelayWatch, WalClock};
 pub use raft::{GroupNode, RaftStatus, Voters};

@@ -94,23 +94,37 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
         if mode != HbaMode::ClientsBlocked { "all" } else { spare.as_ref().unwrap_or(&own) };
     put(format!("local {databases} \"{}\" peer map=howdah", roles.superuser));
     put(format!("local {own} \"{}\" peer map=howdah", roles.replication));
-    // With certificates, a stolen password is not enough to connect, and the address does not matter.
+    // With certificates, a stolen password is not enough to connect, and the address does not matter. A line cannot ask for
+    // the certificate of one CA, though. If the server also trusts the user's, only the members' addresses are admitted.
+    let of_members = settings.addresses.sources.iter().map(with_mask).collect();
     let (kind, options, addresses) = match settings.tls {
+        Some(_) if settings.ca_bundle.is_some() => ("hostssl", " clientcert=verify-ca", of_members),
         Some(_) => ("hostssl", " clientcert=verify-ca", vec!["all".to_owned()]),
         None => {
             let kind = if settings.requires_tls { "hostssl" } else { "host" };
-            (kind, "", settings.addresses.sources.iter().map(with_mask).collect())
+            (kind, "", of_members)
         }
     };
     // A standby cluster has the source's passwords. The method `md5` uses SCRAM, too, if the password is stored for it.
     let method =
         format!("{}{options}", if settings.is_standby_cluster { "md5" } else { "scram-sha-256" });
-    for address in addresses {
+    let mut rules: Vec<(String, &str)> =
+        addresses.into_iter().map(|address| (address, &*method)).collect();
+    // The user's lines would otherwise admit these roles from other addresses.
+    rules.extend(settings.ca_bundle.as_ref().map(|_| ("all".to_owned(), "reject")));
+    // A logical replication connection can copy all data, too, and matches the lines for its database.
+    let is_only_for_members = settings.tls.is_some() && settings.has_generated_password;
+    for (address, method) in rules {
         put(format!("{kind} replication \"{}\" {address} {method}", roles.replication));
-        if settings.syncs_slots {
+        if is_only_for_members {
+            put(format!("{kind} all \"{}\" {address} {method}", roles.replication));
+        } else if settings.syncs_slots {
             put(format!("{kind} postgres \"{}\" {address} {method}", roles.replication));
         }
         put(format!("{kind} all \"{}\" {address} {method}", roles.rewind));
+    }
+    if is_only_for_members {
+        put(format!("hostnossl all \"{}\" all reject", roles.replication));
     }
     for network in OTHER_MACHINES.iter().filter(|_| mode == HbaMode::LocalOnly) {
         put(format!("host all,replication all {network} reject"));

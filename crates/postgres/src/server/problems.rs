@@ -1,15 +1,19 @@
 //! Finds the problems of the local PostgreSQL that an operator should know about.
 //!
 //! `watch` checks volumes, connections and the archive regularly; jobs and probes report the other
-//! problems. They do not influence decisions: a full volume, for example, causes a failover only
-//! when PostgreSQL cannot continue.
+//! problems. Only those that make a member unfit to lead influence decisions: a full volume, for example,
+//! causes a failover only when PostgreSQL cannot continue.
 
 mod archive;
 pub(crate) mod damage;
-pub(crate) mod libraries;
+mod databases;
+pub(crate) mod outcomes;
+mod own_settings;
+mod program;
 pub(crate) mod replication;
 mod server;
 mod settings;
+pub(crate) mod tls_files;
 mod unlogged;
 mod volumes;
 mod watch;

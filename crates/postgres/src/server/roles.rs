@@ -73,17 +73,23 @@ pub async fn ensure_roles(
     session.execute(&grants).await
 }
 
-/// What [`ensure_roles`] has set. It differs after someone else has changed or dropped one of the roles.
-pub async fn fingerprint(session: &Session, names: [&str; 2]) -> Result<Secret, SessionError> {
+/// What [`ensure_roles`] has set for all databases. It differs after someone else has changed or dropped one of the roles.
+/// Also returns whether the roles have their rights in the session's database, which changes when a user drops or copies it.
+pub async fn fingerprint(
+    session: &Session,
+    names: [&str; 2],
+) -> Result<(Secret, bool), SessionError> {
+    let [replication, rewind] = names.map(literal);
     let sql = format!(
         "SELECT coalesce(string_agg(concat_ws(' ', rolname, rolpassword, rolcanlogin, rolreplication, rolconnlimit, \
-         rolvaliduntil, current_database(), has_database_privilege(oid, current_database(), 'CONNECT'), \
-         pg_has_role(oid, 'pg_monitor', 'USAGE'), has_function_privilege(oid, '{}', 'EXECUTE')), ' ' ORDER BY oid), '') \
-         FROM pg_authid WHERE rolname IN ({})",
+         rolvaliduntil, pg_has_role(oid, 'pg_monitor', 'USAGE')), ' ' ORDER BY oid), ''), \
+         coalesce(bool_and(has_database_privilege(oid, current_database(), 'CONNECT') \
+           AND (rolname <> {rewind} OR has_function_privilege(oid, '{}', 'EXECUTE'))), false) \
+         FROM pg_authid WHERE rolname IN ({replication}, {rewind})",
         REWIND_FUNCTIONS[0],
-        names.map(literal).join(", ")
     );
-    Ok(Secret::new(session.row(&session.repeated(&[&sql]).await?).await?.text(0, "the roles")?))
+    let row = session.row(&session.repeated(&[&sql]).await?).await?;
+    Ok((Secret::new(row.text(0, "the roles")?), row.flag(1, "the roles")?))
 }
 
 /// Creates or updates the role for monitoring. Requires a superuser's session on the primary.

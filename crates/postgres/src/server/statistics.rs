@@ -149,10 +149,7 @@ FROM pg_replication_slots WHERE NOT temporary ORDER BY 3 DESC NULLS LAST, 1";
 pub(crate) async fn watch(postgres: &LocalPostgres) {
     let server = async {
         loop {
-            let read = read(postgres)
-                .await
-                .inspect_err(|why| tracing::debug!(%why, "cannot read the statistics"))
-                .ok();
+            let read = postgres.checks.outcomes.note("the statistics", read(postgres).await);
             let has_new_failure =
                 read.as_ref().is_some_and(|(server, _)| server.databases_with_new_failure > 0);
             super::problems::damage::report(postgres, has_new_failure).await;
@@ -172,9 +169,7 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
             tokio::time::sleep(RETRY_PAUSE).await;
             if postgres.checks.with_statistics(|it| it.server.is_some()) {
                 let sizes = read_sizes(postgres).await;
-                let sizes = sizes.inspect_err(
-                    |why| tracing::debug!(%why, "cannot read the sizes of the databases"),
-                );
+                let sizes = postgres.checks.outcomes.note("the sizes of the databases", sizes);
                 postgres
                     .checks
                     .statistics

@@ -46,7 +46,7 @@ pub(super) async fn of_member(
                 "a standby loses its slot {name}; stop the consumer, and run SELECT pg_drop_replication_slot('{name}') there"
             ));
         }
-    } else if state.leader_has_other_collation() {
+    } else if state.leader_has(howdah_core::cluster::Unfit::OtherCollation) {
         let text = "a collation has changed since the indexes were built, and the upgrade would erase the record of this; \
                     first do what `howdah doctor` advises";
         found.push(text.to_owned());

@@ -38,13 +38,15 @@ impl From<Progress> for control::Progress {
 }
 
 /// The checks that clients look for: each with its code, and with the name by which members before version 0.6.0 identify it.
-const COSTS: [(Precondition, &str, &str); 6] = [
+const COSTS: [(Precondition, &str, &str); 8] = [
     (Precondition::LogicalSlots, "logical_slots", "logical slots"),
     (Precondition::SlotCopies, "slot_copies", "copies of logical slots"),
     (Precondition::PhysicalSlots, "physical_slots", "physical slots"),
     (Precondition::UnloggedTables, "unlogged_tables", "unlogged tables"),
     (Precondition::Pause, "pause", "expected pause"),
     (Precondition::RunningWork, "running_work", "work in progress"),
+    (Precondition::Fitness, "fitness", "fitness to lead"),
+    (Precondition::SameSettings, "settings", "settings"),
 ];
 
 impl From<&Check> for control::Check {

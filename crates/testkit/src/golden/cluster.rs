@@ -249,9 +249,10 @@ fn contents(args: &mut Args<'_>) -> Result<Contents, Box<dyn Error>> {
     })
 }
 
-/// `delayed`, `nofailover`, `nosync`, `clonefrom`, `nostream`, `replicatefrom=MEMBER` or `site=NAME`.
+/// `delayed`, `nofailover`, `nosync`, `clonefrom`, `nostream`, `replicatefrom=MEMBER`, `site=NAME` or `unfit=TAG`.
 fn tags(args: &mut Args<'_>) -> Tags {
     let site = args.text("site").map(|name| ("site".into(), name.to_owned()));
+    let unfit = args.text("unfit").map(|tag| (tag.to_owned(), "true".to_owned()));
     let (upstream, word) = (args.text("replicatefrom").map(str::to_owned), args.word());
     if word == Some("delayed") {
         return Tags::default().delayed();
@@ -262,7 +263,7 @@ fn tags(args: &mut Args<'_>) -> Tags {
         nofailover: word == Some("nofailover"),
         nosync: word == Some("nosync"),
         clonefrom: word == Some("clonefrom"),
-        other: upstream.into_iter().chain(nostream).chain(site).collect(),
+        other: upstream.into_iter().chain(nostream).chain(site).chain(unfit).collect(),
         ..Tags::default()
     }
 }

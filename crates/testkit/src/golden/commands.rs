@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::error::Error;
 
+use howdah_core::cluster::Unfit;
 use howdah_core::cluster::command::{
     Barrier, CancelSwitchover, CastBallot, ChangeSync, CloseElection, Failover, FinishBootstrap,
     FoundGroup, GrantBootstrap, OpenElection, Reclaim, RecordTimeline, Release, Renew,
@@ -330,6 +331,7 @@ impl World {
             restarted: args.text("restarted") == Some("yes"),
             other_collation: args.text("collation") == Some("other"),
             lacks_extension: args.text("extension") == Some("missing"),
+            unfit: Unfit::ALL.into_iter().find(|kind| args.text("unfit") == Some(kind.tag())),
             lacks_slot: args.text("slot") == Some("missing"),
             written_to: None,
             backlog: args.number("backlog")?.unwrap_or(0),
@@ -337,7 +339,7 @@ impl World {
     }
 
     /// `vote n2 at=1@0/3000000 [fork=1@0/2000000] [ineligible=yes] [electable=no] [origin=unknown]
-    /// [collation=other] [extension=missing] [slot=missing] [backlog=STEPS]`
+    /// [collation=other] [extension=missing] [unfit=TAG] [slot=missing] [backlog=STEPS]`
     fn vote(&mut self, args: &mut Args<'_>) -> Output {
         let member = args.member()?;
         let ballot = self.ballot(&member, args)?;

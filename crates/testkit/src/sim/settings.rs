@@ -1,5 +1,6 @@
 //! An operator who changes the cluster-wide settings or the tags during the faults.
 
+use howdah_core::cluster::Unfit;
 use howdah_core::cluster::command::ChangeSettings;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::{Settings, WallTime};
@@ -33,7 +34,8 @@ impl Sim {
         self.propose(&name, None, command);
     }
 
-    /// Lets an operator change the tags `replicatefrom` and `clonefrom` during the faults. Loops occur, too.
+    /// Lets an operator change the tags `replicatefrom` and `clonefrom` during the faults. Loops occur, too. Members also
+    /// become unfit to lead, and fit again.
     #[must_use]
     pub fn with_cascading(mut self) -> Self {
         self.changes_tags = true;
@@ -46,8 +48,13 @@ impl Sim {
         }
         let (name, upstream, clonefrom) =
             (self.any_member(), self.any_member(), self.chance.once_in(2));
-        self.record(format!("{name}: replicatefrom {upstream}, clonefrom {clonefrom}"));
+        let unfit = self.chance.once_in(2).then(|| Unfit::ALL[self.chance.index_of(&Unfit::ALL)]);
+        self.record(format!(
+            "{name}: replicatefrom {upstream}, clonefrom {clonefrom}, unfit {unfit:?}"
+        ));
         self.tag(&name, |tags| {
+            tags.other.retain(|tag, _| Unfit::ALL.iter().all(|kind| kind.tag() != tag));
+            tags.other.extend(unfit.map(|kind| (kind.tag().to_owned(), "true".to_owned())));
             tags.clonefrom = clonefrom;
             tags.other.insert("replicatefrom".to_owned(), upstream.0);
         });

@@ -1,6 +1,7 @@
 //! Which task is due, and which member runs it.
 
 use super::{Archive, BACKUP, Backups, Task};
+use crate::cluster::ClusterState;
 use crate::ids::{MemberName, WallTime};
 
 /// A backup that fails is tried this often, by different members.
@@ -82,8 +83,14 @@ pub struct Standby {
 }
 
 /// Commits wait for a synchronous standby, so the others come first. The last attempt is that of the leader, which
-/// needs no other member.
-pub fn runner(mut standbys: Vec<Standby>, leader: &MemberName, attempt: u32) -> MemberName {
+/// needs no other member. A standby that is not fit to lead could store damaged pages, or fail a drill.
+pub fn runner(
+    state: &ClusterState,
+    mut standbys: Vec<Standby>,
+    leader: &MemberName,
+    attempt: u32,
+) -> MemberName {
+    standbys.retain(|standby| state.is_fit(&standby.name));
     standbys.sort();
     let nth = attempt.saturating_sub(1) as usize;
     let standby = standbys.get(nth).filter(|_| attempt < ATTEMPTS);

@@ -73,7 +73,8 @@ pub(crate) fn candidates<'a>(
     candidates.sort_by_key(|verdict| {
         let is_named = open.preferred.as_ref() == Some(&verdict.member);
         let rank = (verdict.chosen, verdict.position, is_named, verdict.priority);
-        (open.ballots[&verdict.member].is_last_resort(), Reverse(rank))
+        let ballot = &open.ballots[&verdict.member];
+        (ballot.unfitness(), ballot.non_electable, Reverse(rank))
     });
     candidates
 }
@@ -111,7 +112,9 @@ impl Fetch {
             let has_just_failed =
                 ballot.non_electable && open.former.as_ref() == Some(&winner.member);
             let is_fitter = reach >= winner.reach
-                && (has_just_failed || ballot.is_last_resort() && !own.is_last_resort());
+                && (has_just_failed
+                    || ballot.is_last_resort() && !own.is_last_resort()
+                    || ballot.unfitness() > own.unfitness());
             is_of_cluster(state, ballot) && (saves_commits || is_fitter)
         };
         let winner = present.verdicts.iter().find(|verdict| verdict.chosen);

@@ -13,14 +13,18 @@ use crate::cluster::command::{Candidates, Rejection};
 use crate::cluster::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::cluster::protection::Protection;
 use crate::cluster::{
-    Ballot, ClusterState, Election, FailoverRequest, LeaderRecord, LogPosition, OpenReason, Verdict,
+    Ballot, ClusterState, Election, FailoverRequest, LeaderRecord, LogPosition, OpenReason, Unfit,
+    Verdict,
 };
 use crate::ids::{Lsn, MemberName, Position, Timeline, WallTime};
-use crate::level::{V0_2_0, V0_3_0, V0_4_0, V0_5_0};
+use crate::level::{V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0};
 use crate::safety_rules::safety_rules;
 
 /// A member with more WAL than the winner must be rewound, so it is passed over only for this many steps of backlog.
 const BACKLOG_WORTH_A_REWIND: u64 = 8;
+
+/// A leader that fails again within this many renewals of its lease, ten minutes by default, will probably keep failing.
+const RENEWALS_OF_A_RECOVERED_LEADER: u64 = 600;
 
 /// The result of an election if it were closed now.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +85,12 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
     let ballots = election.ballots.iter();
     tally.verdicts = ballots.map(|(member, ballot)| tally.judge(member, ballot)).collect();
     let mut result = tally.result_with_sites();
+    // A leader that has failed once is restarted rather than replaced by an unfit member. If that has not helped, a member
+    // that serves a part of the application is better than none.
+    if lacks_candidate(&result) && has_failed_again(state) {
+        result =
+            tally.accept_unfit(result, |ballot| !ballot.non_electable && !ballot.other_collation);
+    }
     // Members that have failed take turns, because the one with the most WAL may fail every time.
     if lacks_candidate(&result)
         && matches!(protection, Protection::Quorum(_))
@@ -98,20 +108,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         });
         result = tally.result_with_sites();
     }
-    // Queries that fail are better than indexes that give wrong answers, so the collation is given up last.
-    if lacks_candidate(&result) {
-        tally.reconsider(|_, ballot| {
-            let waived = Ballot { non_electable: false, lacks_extension: false, ..ballot.clone() };
-            ballot.lacks_extension.then_some(waived)
-        });
-        result = tally.result_with_sites();
-    }
-    if lacks_candidate(&result) {
-        tally.reconsider(|_, ballot| {
-            ballot.other_collation.then(|| without_reservations(ballot.clone()))
-        });
-        result = tally.result_with_sites();
-    }
+    result = tally.accept_unfit(result, |_| true);
     if matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
         result = tally.result_without_diverged().unwrap_or(result);
     }
@@ -133,6 +130,16 @@ fn lacks_candidate((_, winner): &Standing) -> bool {
     matches!(winner, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. }))
 }
 
+/// Whether the last leader has succeeded itself in an election, and has not lasted.
+fn has_failed_again(state: &ClusterState) -> bool {
+    let Some((record, change)) = state.leader.as_ref().zip(state.changes.back()) else {
+        return false;
+    };
+    state.feature_level >= V0_6_0
+        && change.from.as_ref() == Some(&record.holder)
+        && record.renewals < RENEWALS_OF_A_RECOVERED_LEADER
+}
+
 /// The ballots of an election while they are counted.
 #[derive(Clone)]
 struct Tally<'a> {
@@ -149,6 +156,11 @@ impl Tally<'_> {
             !self.election.allow_data_loss && !matches!(self.protection, Protection::Quorum(_));
         let written = limits_lag.then_some(self.election.wal_lsn);
         let mut verdict = judge(self.state, member, ballot, written);
+        let Election { reason, is_requested, preferred, .. } = self.election;
+        if (*reason == OpenReason::Operator || *is_requested) && preferred.as_ref() == Some(member)
+        {
+            verdict.ineligible.take_if(|why| matches!(why, Ineligible::Unfit(_)));
+        }
         let may_continue = self.may_win_if_diverged(verdict.reach);
         verdict
             .ineligible
@@ -176,6 +188,25 @@ impl Tally<'_> {
                 self.verdicts[nth] = self.judge(member, &ballot);
             }
         }
+    }
+
+    /// Until the election has a candidate, admits unfit members, those with the least serious reason first.
+    fn accept_unfit(
+        &mut self,
+        mut result: Standing,
+        may_win: impl Fn(&Ballot) -> bool,
+    ) -> Standing {
+        for kind in Unfit::ALL {
+            if !lacks_candidate(&result) {
+                break;
+            }
+            self.reconsider(|_, ballot| {
+                let is_next = ballot.unfitness() == Some(kind) && may_win(ballot);
+                is_next.then(|| without_reservations(ballot.clone()))
+            });
+            result = self.result_with_sites();
+        }
+        result
     }
 
     fn eligible(&self) -> impl Iterator<Item = &Verdict> {
@@ -349,7 +380,13 @@ fn accepted_by_operator(
 
 /// Removes whatever makes the ballot a last resort.
 fn without_reservations(ballot: Ballot) -> Ballot {
-    Ballot { non_electable: false, lacks_extension: false, other_collation: false, ..ballot }
+    Ballot {
+        non_electable: false,
+        lacks_extension: false,
+        other_collation: false,
+        unfit: None,
+        ..ballot
+    }
 }
 
 /// The end of the WAL on a timeline that was begun outside Howdah.

@@ -51,7 +51,7 @@ pub struct Candidate {
     pub nosync: bool,
     /// The tag `sync_priority`: higher values are preferred, and 0 is the same as `nosync`.
     pub priority: u32,
-    /// It could not continue a logical slot, or lacks an extension. In mode `on`, only the selected standbys can take over.
+    /// It could not continue a logical slot, or is not fit to lead. In mode `on`, only the selected standbys can take over.
     pub is_incomplete: bool,
     /// A rolling restart waits to make it the leader again.
     pub is_next_leader: bool,

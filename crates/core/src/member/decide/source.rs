@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::cluster::Unfit;
 use crate::cluster::eligibility::will_stream;
 use crate::cluster::job::Job;
 use crate::ids::{BootInstant, MemberName};
@@ -41,13 +42,14 @@ pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
 }
 
 /// The standbys that can spare the leader a copy: those with the tag and, to spare the link between two sites, those at this
-/// member's site.
+/// member's site. If the leader has a damaged page, any fit standby is the better source.
 fn copy_sources<'a>(view: &View<'a>) -> impl Iterator<Item = &'a MemberName> {
     let (state, is_remote) = (view.state, !view.state.is_at_leaders_site(&view.me));
-    let others = state.members.iter().filter(|(name, _)| **name != view.me);
+    let takes_any = is_remote || state.leader_has(Unfit::DamagedPages);
+    let others = state.members.iter().filter(|(name, _)| **name != view.me && state.is_fit(name));
     others
         .filter(move |(name, it)| {
-            (it.tags.clonefrom || is_remote) && state.are_at_same_site(name, &view.me)
+            (it.tags.clonefrom || takes_any) && state.are_at_same_site(name, &view.me)
         })
         .map(|(name, _)| name)
 }
@@ -73,9 +75,11 @@ pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, B
     expected.map(|name| (name, until)).or_else(|| Some((relay()?, view.now + view.timings.window)))
 }
 
-/// A standby is not used after a copy has failed or has not helped, nor for an operator who distrusts the data.
+/// A standby is not used after a copy has failed or has not helped, nor for an operator who distrusts the data, unless the
+/// leader's data is known to be damaged.
 fn may_copy_standby(view: &View<'_>) -> bool {
-    !view.local.reinit && view.failures(Job::Clone) == 0 && view.local.useless_copies.is_empty()
+    let needs_leader = view.local.reinit && !view.state.leader_has(Unfit::DamagedPages);
+    !needs_leader && view.failures(Job::Clone) == 0 && view.local.useless_copies.is_empty()
 }
 
 pub(super) fn standby_to_copy<'a>(view: &View<'a>) -> Option<&'a MemberName> {

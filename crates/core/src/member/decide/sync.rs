@@ -437,7 +437,7 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
         priority: tags.sync_priority,
         is_next_leader: view.state.awaited_leader() == Some(&standby.member),
         is_incomplete: view.recent_peer(&standby.member).is_some_and(|peer| peer.facts.lacks_slot)
-            || view.state.lacks_extension(&standby.member),
+            || !view.state.is_fit(&standby.member),
         flushed,
         standby,
     }

@@ -167,6 +167,10 @@ fn overrides(first: &[SyncCommitOverride], others: usize) -> String {
     shown.join(", ")
 }
 
+fn more_databases(count: usize) -> String {
+    if count == 0 { String::new() } else { format!(" (and {count} more)") }
+}
+
 /// The usual starting values for a dedicated server.
 fn memory_options(memory_mb: u64) -> String {
     let (buffers, maintenance) = (memory_mb / 4, (memory_mb / 32).min(1024));

@@ -7,13 +7,13 @@
 //! underscore. `{member}` is the name of the member that has the problem.
 
 use super::{
-    Definition, Description, SeverityRule, kind_of_ids, memory_options, overrides,
+    Definition, Description, SeverityRule, kind_of_ids, memory_options, more_databases, overrides,
     step_before_vacuum,
 };
 use crate::cluster::backup::{BackupProblem as Backup, Task};
 use crate::message::{postgres_version, seconds as time};
-use crate::status::Problem;
 use crate::status::problem::{ArchiveObstacle, SlotProblem, VolumeState};
+use crate::status::{Problem, SettingDifferences};
 use crate::text::list;
 
 problems! {
@@ -329,6 +329,25 @@ problems! {
              {leader} in: {keys}",
             "unless this is intended, give both files the same values, and run `howdah reload`"
         }
+        /// The servers have [other values in force](fitness.md#settings-that-differ).
+        SettingsDiffer = "settings_differ", Advice,
+        Problem::SettingsDiffer(differences @ SettingDifferences { is_harmful: false, .. }) => {
+            let remedy = differences.remedy();
+            "after a failover to {member}, settings would change: {differences}",
+            "unless this is intended, {remedy}"
+        }
+        /// The same, if the archiving would end, or if statements would have other results.
+        FailoverChangesSettings = "failover_changes_settings", Warning,
+        Problem::SettingsDiffer(differences @ SettingDifferences { is_harmful: true, .. }) => {
+            let remedy = differences.remedy();
+            "after a failover to {member}, important settings would change: {differences}",
+            "{remedy}"
+        }
+        /// Only `howdah doctor` reports this, for the file on its own machine.
+        DoubtfulValue = "doubtful_value", Advice, Problem::DoubtfulValue { what: message, remedy } => {
+            "{message}",
+            "{remedy}"
+        }
         /// Only `howdah doctor` reports this. These [variables](postgresql.md#environment) would keep standbys from streaming. A
         /// PostgreSQL that version 0.4.0 has started has them until the service is restarted.
         VariablesWithheld = "variables_withheld", Advice, Problem::VariablesWithheld { member: name, names } => {
@@ -360,7 +379,8 @@ problems! {
         /// Howdah [omits](postgresql.md#refused-configuration) this parameter, library or line of `pg_hba`.
         ConfigurationRefused = "configuration_refused", ErrorOnLeader, Problem::LeftOut(places) => {
             "a part of the configuration is not in force, because PostgreSQL refuses it",
-            "correct {places}, then run `howdah reload`"
+            "correct {places}, or provide the file, time zone, locale or library that it names; then run \
+             `howdah reload`"
         }
         /// See [Refused configuration](postgresql.md#refused-configuration).
         EarlierParameters = "earlier_parameters", ErrorOnLeader, Problem::EarlierParameters { names, cause } => {
@@ -432,6 +452,32 @@ problems! {
             let names = names.join(", ");
             "extensions that are in use are not installed on this machine: {names} (the first in database {name})",
             "install the same packages or image on all members, as described in docs/extensions.md"
+        }
+        /// For example, this machine lacks its locale or a library. The member is [not fit to lead](fitness.md).
+        DatabaseFails = "database_fails", Warning,
+        Problem::DatabasesFail { first: name, cause, others, is_only_here: true } => {
+            let _more = more_databases(*others);
+            "database {name}{_more} cannot be used on this member, so the application would fail after a failover to it ({cause})",
+            "install the same locales and packages as on the leader, and run `howdah restart {member}`; if files of the database \
+             are damaged, run `howdah reinit {member}`"
+        }
+        /// The leader has this fault, so a change of leader makes nothing worse.
+        DatabaseUnusable = "database_unusable", Advice,
+        Problem::DatabasesFail { first: name, cause, others, is_only_here: false } => {
+            let _more = more_databases(*others);
+            "database {name}{_more} cannot be used ({cause})",
+            "install what it needs, and restart PostgreSQL; if it works on a standby, run `howdah switchover`"
+        }
+        /// The member is [not fit to lead](fitness.md).
+        PortClosed = "port_closed", Warning, Problem::PortClosed { address, members, cause } => {
+            let members = list(members);
+            "{members} cannot connect to its PostgreSQL at {address}, so it could not serve them as the leader ({cause})",
+            "open this port in the firewall, and check postgresql.listen and postgresql.connect_address"
+        }
+        /// It has had no result for a minute, so the problems that it looks for are unknown.
+        CheckFails = "check_fails", Advice, Problem::CheckFails { subject, cause } => {
+            "Howdah cannot check {subject} ({cause})",
+            "end the lock or the overload that the message names, or read `howdah logs {member}`; Howdah repeats the check"
         }
         /// The machine's C library or ICU has another version. See [Collations](collations.md).
         OtherCollation = "other_collation", ErrorOnLeader,
@@ -582,7 +628,8 @@ problems! {
             "start the standbys, or check their tags and lag; until then, only this member has the new writes, and no \
              other can replace it without their loss (with synchronous_mode_strict, writes would wait instead)"
         }
-        /// These roles, databases or subscriptions have their own `synchronous_commit`.
+        /// These roles, databases or subscriptions have their own `synchronous_commit`. For a subscription, `on` makes a loss
+        /// [rare, but not impossible](safety.md).
         SynchronousCommitOff = "synchronous_commit_off", Warning, Problem::SyncCommitBypassed { first, others } => {
             let roles = overrides(first, *others);
             "commits of {roles} do not wait until a standby has flushed them, so a failover can lose them",
@@ -808,6 +855,11 @@ problems! {
             "the recovery waits for WAL that only the archive has ({cause})",
             "make the store readable for this member, or give up these commits with `howdah failover --allow-data-loss`"
         }
+        /// Only `howdah doctor` reports this, if the leader has neither the section `backup` nor an `archive_command`.
+        NoBackups = "no_backups", Advice, Problem::NoBackups => {
+            "the cluster archives no WAL, so a mistaken statement or the loss of all members cannot be undone",
+            "unless another program takes backups, set them up as described in docs/backups.md"
+        }
         KeyNotExported = "key_not_exported", Warning, Problem::Backup(Backup::KeyNotExported) => {
             "the key of the backups exists only on the members",
             "run `howdah backup key`, and store its output elsewhere; without it, the backups are unreadable if all \
@@ -838,6 +890,17 @@ problems! {
             "this member's certificate {validity}, and its renewal failed ({cause})",
             "make sure that Howdah can read the CA's key and write to the certificate's directory; it tries again when \
              a file changes, and every {interval} min"
+        }
+        /// [Your own certificate](security.md#your-own-certificates) is valid for less than 30 days, and less than a sixth of its
+        /// lifetime.
+        OwnCertificateExpires = "own_certificate_expires", Advice, Problem::OwnCertificateEnds { file, validity } => {
+            "the certificate in {file} {validity}",
+            "replace it and its key; Howdah loads them automatically"
+        }
+        /// The server continues with its previous certificate, but would not start with these files.
+        OwnCertificateNotLoaded = "own_certificate_not_loaded", Advice, Problem::OwnCertificateNotLoaded { file, cause } => {
+            "the certificate in {file} is not in use ({cause})",
+            "check that the key belongs to it, and the owner and the mode of both files; Howdah loads them automatically"
         }
         /// The members have different values of `raft.password`, or different CAs.
         CertificatesDiffer = "certificates_differ", Error, Problem::OtherCertificate { members, cause, is_derived } => {

@@ -266,6 +266,36 @@ pub enum Problem {
     },
     FileNotApplied(Diagnostic),
     PoolerFails(Diagnostic),
+    DatabasesFail {
+        first: String,
+        cause: Diagnostic,
+        /// The number of further ones.
+        others: usize,
+        /// They work on the leader.
+        is_only_here: bool,
+    },
+    /// These members cannot connect to this member's PostgreSQL.
+    PortClosed {
+        address: String,
+        members: Vec<MemberName>,
+        cause: Diagnostic,
+    },
+    /// A regular check has had no result for some time.
+    CheckFails {
+        subject: String,
+        cause: Diagnostic,
+    },
+    SettingsDiffer(super::SettingDifferences),
+    /// A certificate of the user that a server presents.
+    OwnCertificateEnds {
+        file: String,
+        validity: Validity,
+    },
+    /// A server does not present the certificate that is in this file of the user.
+    OwnCertificateNotLoaded {
+        file: String,
+        cause: Diagnostic,
+    },
 
     // `ClusterReport::diagnose` concludes these from the state of the cluster.
     NoRaftLeader(MemberName),
@@ -366,6 +396,12 @@ pub enum Problem {
         remedy: String,
     },
     ProgramReplaced(String),
+    NoBackups,
+    /// A value in the configuration that is probably not meant as it is written.
+    DoubtfulValue {
+        what: String,
+        remedy: String,
+    },
 }
 
 impl Problem {
@@ -375,6 +411,9 @@ impl Problem {
             Self::Volume { volume, .. } => volume.to_string(),
             Self::ScriptFailed { script: name, .. } | Self::TaskEnded { task: name, .. } => {
                 name.clone()
+            }
+            Self::OwnCertificateEnds { file, .. } | Self::OwnCertificateNotLoaded { file, .. } => {
+                file.clone()
             }
             _ => String::new(),
         }
@@ -515,6 +554,11 @@ pub enum Detector {
     EarlierParameters,
     ApplyFile,
     Pooler,
+    Databases,
+    Port,
+    /// The user's certificates for PostgreSQL, and for REST.
+    ServerCertificate,
+    RestCertificate,
     /// The background task with this name.
     Task(String),
 }

@@ -83,7 +83,7 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         match forced.iter().find(|(forced, _)| forced == name) {
             None => line(&mut text, name, value)?,
             // If the user sets the same value, a warning is not necessary.
-            Some((_, ours)) if ours != value => warnings.push(format!(
+            Some((_, ours)) if !is_same(name, ours, value) => warnings.push(format!(
                 "postgresql.parameters: {name} = {value:?} has no effect; Howdah sets {ours:?}"
             )),
             Some(_) => {}
@@ -122,6 +122,21 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
         forced.push("synchronized_standby_slots");
     }
     Ok(Rendered { text, main, warnings, forced })
+}
+
+/// The user's parameters for which Howdah sets another value, each with that value.
+pub fn overruled(settings: &PgSettings) -> Vec<(&'static str, String)> {
+    let user = normalized(&settings.parameters).unwrap_or_default();
+    let mut forced = forced(settings, &Dynamic::isolated(), &user).unwrap_or_default();
+    forced.retain(|(name, ours)| user.get(*name).is_some_and(|value| !is_same(name, ours, value)));
+    forced
+}
+
+fn is_same(name: &str, ours: &str, of_user: &str) -> bool {
+    let is_old_name = name == "wal_level" && ["archive", "hot_standby"].contains(&of_user);
+    is_old_name
+        || ours.eq_ignore_ascii_case(of_user)
+        || super::boolean(ours).is_some_and(|ours| super::boolean(of_user) == Some(ours))
 }
 
 /// The value of a time-out for connections between members. A user who has set it may have slow disks, on which a WAL receiver
@@ -214,7 +229,8 @@ fn forced(
 ) -> Result<Vec<(&'static str, String)>, SettingsError> {
     let mut forced = settings.pinned();
     if let Some(tls) = &settings.tls {
-        forced.extend(tls::parameters(tls)?);
+        let ca = settings.ca_bundle.clone().unwrap_or_else(|| tls.ca.clone());
+        forced.extend(tls::parameters(&howdah_pki::Paths { ca, ..tls.clone() })?);
         // The other members accept only this certificate.
         forced.extend(versions::has_sni(settings.major).then(|| ("ssl_sni", "off".to_owned())));
     }

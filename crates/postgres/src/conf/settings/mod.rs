@@ -23,7 +23,7 @@ use howdah_pki::Paths;
 
 use crate::data::SideFile;
 pub(crate) use conf::RECOVERY_TARGETS;
-pub use conf::{AT_LEAST, RESERVED, Rendered, SetBy, planned, render_conf};
+pub use conf::{AT_LEAST, RESERVED, Rendered, SetBy, overruled, planned, render_conf};
 pub use sync_names::{parse_sync_names, sync_names};
 pub use text::{
     boolean, clean_auto_conf, conninfo_value, host_options, is_patronis, quote, with_include,
@@ -92,6 +92,10 @@ pub struct PgSettings {
     /// This member's certificates. PostgreSQL presents them and requires certificates from other
     /// members. `None`: Howdah does not configure TLS in PostgreSQL.
     pub tls: Option<Paths>,
+    /// A file with the CAs of `tls` and those of the user's clients, which the server trusts instead.
+    pub ca_bundle: Option<PathBuf>,
+    /// Howdah has generated the password of the replication role, so no client of the user logs in with that role.
+    pub has_generated_password: bool,
     /// Whether the cluster uses synchronous replication.
     pub synchronous: bool,
     /// The user's directories for sockets.

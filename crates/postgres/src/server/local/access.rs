@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use howdah_core::ClusterState;
+use howdah_core::status::SettingSource;
 use howdah_pki::Paths;
 use howdah_pki::foreign::ServerFiles;
 use howdah_pki::tls_store::Loaded;
@@ -12,6 +13,9 @@ use super::{Configuration, RequestError, lock};
 use crate::conf::settings::{PgSettings, RoleNames, replaces_tls, tls};
 use crate::conf::{adopted_hba, sockets};
 use crate::data::SideFile;
+
+/// The name of a list, its source, and its lines.
+type AccessRules = (&'static str, SettingSource, Vec<String>);
 
 impl Configuration {
     /// The configured parameters, as far as PostgreSQL starts with them.
@@ -47,6 +51,9 @@ impl Configuration {
         if pg.has_system_socket {
             sockets = format!("{sockets},{}", sockets::SYSTEM_DIR);
         }
+        let tls = self.server_tls();
+        // It is a part of the bundle, see `client_ca`.
+        parameters.retain(|name, _| tls.is_none() || name != super::client_ca::PARAMETER);
         let syncs_slots = self.syncs_slots(&parameters);
         parameters.extend(self.derived_parameters(&parameters));
         // The log is in the data directory only because of Howdah's defaults.
@@ -68,7 +75,7 @@ impl Configuration {
             cluster_name: self.context.config.scope.clone(),
             major: self.context.install().major,
             parameters,
-            hba: hba_lines(&state, &self.own_hba()),
+            hba: self.configured_hba(),
             ident: pg.pg_ident.clone(),
             addresses: lock(&self.addresses).clone(),
             wal_volume_mb: wal_volume
@@ -80,7 +87,9 @@ impl Configuration {
                 rewind: pg.rewind.username.clone(),
             },
             os_user: self.context.os_user.name.clone(),
-            tls: self.server_tls(),
+            tls,
+            ca_bundle: None,
+            has_generated_password: pg.replication.password.is_none(),
             synchronous: state.may_be_synchronous(),
             more_socket_dirs: sockets::usable(&sockets, &pg.data_dir, pg.port).0,
             connection_options: pg.connection_options.clone(),
@@ -96,12 +105,34 @@ impl Configuration {
         }
     }
 
+    pub(super) fn configured_hba(&self) -> Vec<String> {
+        hba_lines(&self.context.state(), &self.own_hba())
+    }
+
     /// Whether no configured lines replace the `pg_hba.conf` of adopted data.
     pub(super) fn may_use_adopted_hba(&self) -> bool {
         let was_changed = self.context.state().settings_history.hba_was_changed;
         self.context.current_config().bootstrap_hba.is_some()
             && self.own_hba().is_empty()
             && !was_changed
+    }
+
+    /// The lines of `pg_hba` and `pg_ident` that are in force, unless they are the cluster's.
+    pub(crate) fn own_access_rules(&self) -> Result<Vec<AccessRules>, RequestError> {
+        let (config, mut found) = (self.context.current_config(), Vec::new());
+        let lists = [
+            ("pg_hba", self.own_hba(), self.may_use_adopted_hba()),
+            ("pg_ident", config.pg_ident.clone(), config.pg_ident.is_empty()),
+        ];
+        for (list, configured, may_be_adopted) in lists {
+            let adopted = adopted_hba::lines(&config.data_dir, &format!("{list}.conf"))?;
+            match adopted.filter(|_| may_be_adopted) {
+                Some(lines) => found.push((list, SettingSource::ServerFile, lines)),
+                None if configured.is_empty() => {}
+                None => found.push((list, SettingSource::MemberFile, configured)),
+            }
+        }
+        Ok(found)
     }
 
     /// `pg_hba` or `pg_ident`, if this file was edited since the server started, although its lines have no effect.
@@ -183,10 +214,16 @@ impl Configuration {
         }
     }
 
-    /// Makes the server read the member's certificate and key again.
+    /// Like [`Self::reload_certificates`], after a file of the user has changed. One that was missing may exist now.
+    pub(crate) async fn reload_files_of_user(&self) -> Result<(), RequestError> {
+        self.judge_parameters().await?;
+        self.rewrite_files().await
+    }
+
+    /// Makes the server read its certificates and its key again.
     pub async fn reload_certificates(&self) -> Result<(), RequestError> {
-        // Updates the copy of the key, if there is one.
-        self.server_tls();
+        // This updates the copy of the key and the bundle of CAs, if they are in use.
+        self.admit_client_ca(&mut self.settings())?;
         self.server.reload().await
     }
 }

@@ -1,17 +1,27 @@
 //! What the [regular checks](crate::problems) have found, apart from problems.
 
-use howdah_core::status::UnloggedTables;
-use tokio::sync::watch;
+use howdah_core::cluster::fitness::Findings;
+use howdah_core::status::{OwnSettings, UnloggedTables};
+use tokio::sync::{Notify, watch};
 
 use crate::server::clients::ClientActivity;
+use crate::server::problems::outcomes::Outcomes;
+use crate::server::problems::tls_files::TlsFiles;
 use crate::server::statistics::Statistics;
 
 #[derive(Default)]
 pub struct CheckResults {
-    /// See `Problem::OtherCollation`; `None` until a server has answered.
-    pub has_other_collation: watch::Sender<Option<bool>>,
-    /// See `Problem::MissingExtensions`; `None` until a server has answered.
-    pub missing_extensions: watch::Sender<Option<Vec<String>>>,
+    /// What decides whether the member is fit to lead.
+    pub findings: watch::Sender<Findings>,
+    pub outcomes: Outcomes,
+    /// With all values, including secret ones. `None` until a running server has answered.
+    pub own_settings: watch::Sender<Option<OwnSettings>>,
+    pub(crate) server_started: Notify,
+    /// The start time of the last server whose databases were tried.
+    pub(crate) databases_checked: watch::Sender<u64>,
+    /// `Configuration::write_count` before the last check of the parameters.
+    pub(crate) settings_checked: watch::Sender<Option<u64>>,
+    pub(crate) tls_files: watch::Sender<TlsFiles>,
     pub(crate) statistics: watch::Sender<Statistics>,
     pub(crate) unlogged: watch::Sender<Option<UnloggedTables>>,
     /// `None` unless the server is a primary that answers.
@@ -21,6 +31,14 @@ pub struct CheckResults {
 }
 
 impl CheckResults {
+    pub fn update_findings(&self, update: impl FnOnce(&mut Findings)) {
+        self.findings.send_if_modified(|findings| {
+            let before = findings.clone();
+            update(findings);
+            *findings != before
+        });
+    }
+
     /// The result of the last search, which only the leader makes.
     pub fn unlogged_tables(&self) -> Option<UnloggedTables> {
         self.unlogged.borrow().clone()

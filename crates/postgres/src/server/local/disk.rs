@@ -50,6 +50,13 @@ fn identity_at_start(data_dir: &Path, raft_dir: &Path) -> Result<Identity, Reque
         },
         // The volume may not be mounted yet. Its file must not seem outdated when it appears.
         Loaded::Missing => {
+            if copy.is_some() && data_dir.join("PG_VERSION").exists() {
+                tracing::warn!(
+                    "{} is missing, so the data gets a new id, and cannot lead until it has followed a leader; if this \
+                     concerns all members, run `howdah failover --allow-data-loss --candidate` with the last leader",
+                    identity::path(data_dir).display()
+                );
+            }
             let last = copy.unwrap_or_default();
             Identity { saves: last.saves, ..new(last) }
         }

@@ -4,7 +4,7 @@
 //! with the last choice, so that they cannot undo a step on which safety depends.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use howdah_core::cluster::sync::CommitQuorum;
@@ -43,6 +43,7 @@ pub struct Configuration {
     pub(super) catch_up: Mutex<catch_up::CatchUp>,
     /// Parameters that require a restart, as `old->new`.
     pending_restart: Mutex<BTreeMap<String, String>>,
+    write_count: AtomicU64,
 }
 
 impl Configuration {
@@ -67,7 +68,13 @@ impl Configuration {
             fallback: Mutex::default(),
             catch_up: Mutex::default(),
             pending_restart: Mutex::default(),
+            write_count: AtomicU64::new(0),
         }
+    }
+
+    /// How often this agent has changed the files.
+    pub(crate) fn write_count(&self) -> u64 {
+        self.write_count.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_sync_names_known(&self, are_known: bool) {
@@ -169,7 +176,10 @@ impl Configuration {
             },
             Upstream::Isolated => {}
         }
-        for warning in prepare::prepare(&settings, &role_settings, mode)?.warnings {
+        self.admit_client_ca(&mut settings)?;
+        let prepared = prepare::prepare(&settings, &role_settings, mode)?;
+        self.write_count.fetch_add(prepared.changed.into(), Ordering::Relaxed);
+        for warning in prepared.warnings {
             tracing::warn!("{warning}");
         }
         *lock(&self.last_derived) = Some(derived);
@@ -207,7 +217,7 @@ impl Configuration {
     /// Lets members connect from these addresses, and to them.
     pub async fn set_addresses(&self, addresses: MemberAddresses) -> Result<(), RequestError> {
         let before = std::mem::replace(&mut *lock(&self.addresses), addresses.clone());
-        let uses_sources = !self.uses_member_certificate();
+        let uses_sources = !self.uses_member_certificate() || self.client_ca().is_some();
         if before.unresolved == addresses.unresolved
             && (before.sources == addresses.sources || !uses_sources)
         {

@@ -207,19 +207,29 @@ impl Sessions {
         }
     }
 
+    fn superuser(&self) -> Account<'_> {
+        let (user, major) = (&self.context.config.superuser, self.context.install().major);
+        Account { user, database: DATABASES[0], is_superuser: true, major }
+    }
+
     pub(crate) async fn session_in(
         &self,
         database: &str,
         limit: Duration,
     ) -> Result<Session, SessionError> {
-        let config = &self.context.config;
-        let account = Account {
-            user: &config.superuser,
-            database: session::DATABASES[0],
-            is_superuser: true,
-            major: self.context.install().major,
-        };
+        let (config, account) = (&self.context.config, self.superuser());
         session::connect_to_database(&config.socket_dir, config.port, (account, database), limit)
+            .await
+    }
+
+    /// See [`session::connect_like_client`].
+    pub(crate) async fn session_like_client(
+        &self,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Session, SessionError> {
+        let (config, account) = (&self.context.config, self.superuser());
+        session::connect_like_client(&config.socket_dir, config.port, (account, database), limit)
             .await
     }
 

@@ -16,6 +16,7 @@ mod archiver;
 mod arrivals;
 mod catch_up;
 mod check_results;
+mod client_ca;
 mod client_check;
 mod config;
 mod context;

@@ -1,7 +1,7 @@
 //! Lets PostgreSQL judge the user's parameters and access rules. What it refuses is left out of its files and reported,
 //! because PostgreSQL would otherwise ignore the whole file, or not start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::Problem;
 use howdah_core::status::problem::{Refusal, Refusals};
@@ -17,6 +17,8 @@ use crate::server::session::{Session, SessionError};
 use crate::{files, versions};
 
 const CERTIFICATE: [&str; 2] = ["ssl_cert_file", "ssl_key_file"];
+/// Without a parameter that begins with one of these, the server gives the same answers.
+const UNNOTICED: [&str; 4] = ["log_", "huge_page", "shared_buffers", "wal_buffers"];
 const LEFT_OUT: &str = "# PostgreSQL refuses the line that was here.";
 
 #[derive(Debug, Default)]
@@ -28,6 +30,8 @@ pub(super) struct Refused {
     lines: BTreeMap<(&'static str, String), String>,
     /// Directories for sockets that cannot be used, unreadable files, and values that the data does not permit.
     others: Vec<Refusal>,
+    /// The parameters that name an unreadable file.
+    unreadable: Vec<&'static str>,
     /// The member's own `pg_hba` lines that were in force before the last reload.
     previous_hba: Option<Vec<String>>,
     /// The member's certificate, with which the server starts because the user's cannot be read.
@@ -98,6 +102,22 @@ impl Configuration {
         lock(&self.refused).refusals()
     }
 
+    /// The configured parameters and lists whose absence clients would notice; `None` until PostgreSQL has judged them.
+    pub(crate) fn refused_names(&self) -> Option<BTreeSet<String>> {
+        let (configured, in_use) = (self.configured_parameters(), self.parameters());
+        let replaced = configured.keys().filter(|name| configured.get(*name) != in_use.get(*name));
+        let refused = lock(&self.refused);
+        refused.judged.as_ref()?;
+        let parameters =
+            refused.parameters.iter().map(|one| &one.name).chain(replaced).map(String::as_str);
+        let all = parameters
+            .chain(refused.unreadable.clone())
+            .chain(refused.lines.keys().map(|(list, _)| *list));
+        let is_noticed =
+            |name: &&str| !UNNOTICED.iter().any(|beginning| name.starts_with(beginning));
+        Some(all.filter(is_noticed).map(str::to_owned).collect())
+    }
+
     fn report_refusals(&self) {
         self.context.problems.set(Detector::LeftOut, self.refusals().map(Problem::LeftOut));
     }
@@ -157,7 +177,11 @@ impl Configuration {
             &parameters,
         )
         .into_iter();
-        let unreadable = tls::unreadable_files(&parameters, &self.context.data_dir());
+        let mut unreadable = tls::unreadable_files(&parameters, &self.context.data_dir());
+        let client_ca =
+            self.client_ca().and_then(|file| howdah_pki::foreign::certificates_in(&file).err());
+        unreadable.extend(client_ca.map(|why| (super::client_ca::PARAMETER, why.to_string())));
+        lock(&self.refused).unreadable = unreadable.iter().map(|(name, _)| *name).collect();
         let lacks_certificate = unreadable.iter().any(|(name, _)| CERTIFICATE.contains(name));
         // A running server keeps the certificate that it has loaded.
         let is_stopped =

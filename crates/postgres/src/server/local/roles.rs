@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use howdah_core::text::Diagnostic;
-use howdah_core::{ClusterState, Epoch, MemberName, Problem};
+use howdah_core::{ClusterState, Epoch, MemberName, Problem, WallTime};
 
 use super::{Configuration, Context, RequestError, Role, Sessions, lock};
 use crate::conf::passfile::{self, Secret};
@@ -125,11 +125,14 @@ impl Roles {
             });
         }
         self.context.problems.set(Detector::Monitoring, failed);
-        *roles_set = Some((wanted, self.fingerprint_of_roles(&session).await?));
+        *roles_set = Some((wanted, self.fingerprint_of_roles(&session).await?.0));
         Ok(())
     }
 
-    async fn fingerprint_of_roles(&self, session: &Session) -> Result<Secret, SessionError> {
+    async fn fingerprint_of_roles(
+        &self,
+        session: &Session,
+    ) -> Result<(Secret, bool), SessionError> {
         let (replication, rewind) = (&self.context.config.replication, &self.context.config.rewind);
         roles::fingerprint(session, [&replication.username, &rewind.username]).await
     }
@@ -140,18 +143,25 @@ impl Roles {
         let Some((set, fingerprint)) = roles_set.as_mut().filter(|_| session.is_superuser) else {
             return Ok(());
         };
-        if *fingerprint != self.fingerprint_of_roles(session).await? {
+        let (found, has_rights) = self.fingerprint_of_roles(session).await?;
+        if *fingerprint != found {
             tracing::warn!(
                 "the roles for replication and pg_rewind were changed outside Howdah; setting them again (to change \
                  their passwords, use `howdah rotate-passwords` or the configuration)"
             );
-            let names = self.context.current_config();
-            let (replication, rewind) =
-                (login(&names.replication, &set.replication), login(&names.rewind, &set.rewind));
-            roles::ensure_roles(session, self.context.install().major, &replication, &rewind)
-                .await?;
-            *fingerprint = self.fingerprint_of_roles(session).await?;
+        } else if has_rights {
+            return Ok(());
+        } else {
+            tracing::info!(
+                "granting the roles for replication and pg_rewind their rights in {}",
+                session.database
+            );
         }
+        let names = self.context.current_config();
+        let (replication, rewind) =
+            (login(&names.replication, &set.replication), login(&names.rewind, &set.rewind));
+        roles::ensure_roles(session, self.context.install().major, &replication, &rewind).await?;
+        *fingerprint = self.fingerprint_of_roles(session).await?.0;
         Ok(())
     }
 
@@ -196,6 +206,44 @@ impl Roles {
             options: self.context.config.connection_options.clone(),
             tls,
         })
+    }
+
+    /// Opens a TCP connection to the server of a member. PostgreSQL logs no error if it is closed without a message.
+    pub async fn try_port(&self, member: &MemberName, limit: Duration) -> Result<(), String> {
+        let source = self.source(member, "").map_err(|why| why.to_string())?;
+        let host = source.last_address.map_or(source.host, |address| address.to_string());
+        match tokio::time::timeout(limit, tokio::net::TcpStream::connect((host, source.port))).await
+        {
+            Ok(connected) => connected.map(drop).map_err(|why| why.to_string()),
+            Err(_) => Err(format!("no answer within {} s", limit.as_secs())),
+        }
+    }
+
+    /// Logs in to the server of a member, which was started at this time. Fails only if a certificate is refused, or if
+    /// another server answers. Other errors, such as a lack of connections, would not keep standbys out for long.
+    pub async fn try_login(
+        &self,
+        member: &MemberName,
+        started_at: WallTime,
+        limit: Duration,
+    ) -> Result<(), String> {
+        let asking = async {
+            let session = self.client_session(member, limit).await?;
+            let row = session
+                .row("SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000)::int8")
+                .await?;
+            Ok::<u64, RequestError>(row.value(0, "the start time")?)
+        };
+        match asking.await {
+            // The member's probe rounds the time in the same way. The servers of a cluster often start within one second.
+            Ok(ms) if ms != started_at.0 => Err("another server answers there".to_owned()),
+            Err(RequestError::Unknown(why))
+                if why.contains("certificate") || why.contains("alert") =>
+            {
+                Err(why)
+            }
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// A session over TCP with the server of a member, whose commits wait for synchronous standbys as those of a client do.

@@ -246,9 +246,7 @@ impl Server {
     /// Reports to the guard that everything is stopped as requested.
     pub async fn report_shutdown(&self) {
         let data_dir = &self.context.config.data_dir;
-        if crate::data::mounts::is_mount_point(data_dir).unwrap_or(false)
-            && let Err(why) = crate::data::stopped::record(data_dir, &self.context.config.raft_dir)
-        {
+        if let Err(why) = crate::data::stopped::record(data_dir, &self.context.config.raft_dir) {
             tracing::warn!(%why, "cannot record the orderly stop");
         }
         if let Err(why) = self.guard(Request::Shutdown, GUARD_LIMIT).await {

@@ -103,6 +103,7 @@ impl LocalPostgres {
         match self.server.guard(request, DISK_LIMIT).await? {
             Reply::Started { pid } => {
                 self.configuration.forget_pending_restart();
+                self.checks.server_started.notify_one();
                 self.data.forget_segment_size();
                 self.sessions.forget_account();
                 self.proofs.set_clients_blocked(if has_readers { 0 } else { pid });
@@ -170,6 +171,7 @@ impl LocalPostgres {
 
 fn prepare_directory(data_dir: &Path) -> Result<(), RequestError> {
     fix_mode(data_dir)?;
+    remove_useless_pid_file(data_dir)?;
     for dir in [data_dir, &data_dir.join("pg_wal")] {
         // On a volume of its own, this directory of root would make base backups and pg_rewind fail. Only an empty one
         // can be removed, and fsck creates it again.
@@ -178,6 +180,19 @@ fn prepare_directory(data_dir: &Path) -> Result<(), RequestError> {
     std::fs::create_dir_all(data_dir.join("log")).map_err(|error| {
         RequestError::Failed(format!("cannot create {}/log: {error}", data_dir.display()))
     })
+}
+
+/// After a power failure, the file can be empty or contain zeros. PostgreSQL does not start then, because another server might
+/// be about to write it. No server is running here, though.
+fn remove_useless_pid_file(data_dir: &Path) -> Result<(), RequestError> {
+    let file = data_dir.join("postmaster.pid");
+    let Some(bytes) = crate::files::read_if_there(&file)? else { return Ok(()) };
+    let first_line = bytes.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    if String::from_utf8_lossy(first_line).trim().parse::<std::num::NonZeroI32>().is_err() {
+        tracing::warn!("removing {}, which contains no process ID", file.display());
+        crate::files::remove_if_there(&file)?;
+    }
+    Ok(())
 }
 
 /// Removes other users' access to the data directory. Otherwise, PostgreSQL would not start.

@@ -1,6 +1,7 @@
 //! Reports that PostgreSQL has found a page with an invalid checksum.
 
 use howdah_core::Problem;
+use howdah_core::cluster::Unfit;
 
 use super::Detector;
 use crate::files;
@@ -23,6 +24,11 @@ pub(crate) async fn report(postgres: &LocalPostgres, has_new_failure: bool) {
             .then(|| Problem::ChecksumFailures { marker: marker.display().to_string() })
     };
     if let Ok(problem) = crate::spawn_blocking(check).await {
-        postgres.context.problems.set(Detector::Checksums, problem);
+        let problems = &postgres.context.problems;
+        let of_backups =
+            [Detector::DamagedPages, Detector::SecondStore(Box::new(Detector::DamagedPages))];
+        let is_damaged = problem.is_some() || of_backups.into_iter().any(|it| problems.has(it));
+        postgres.checks.update_findings(|findings| findings.set(Unfit::DamagedPages, is_damaged));
+        problems.set(Detector::Checksums, problem);
     }
 }

@@ -3,10 +3,11 @@
 
 use std::time::{Duration, SystemTime};
 
+use howdah_core::cluster::Unfit;
 use tokio::time::Instant;
 
-use super::watch::log_failure;
-use super::{Detector, server, writes};
+use super::watch::report;
+use super::{Detector, own_settings, server, tls_files, writes};
 use crate::server::local::{LocalPostgres, RequestError};
 use crate::server::session::{Session, TextRow};
 
@@ -25,7 +26,7 @@ const DETECTORS: [Detector; 4] = [
 ];
 
 /// It differs if the result of the checks can differ.
-type Version = (TextRow, [Option<SystemTime>; 2]);
+type Version = (TextRow, [Option<SystemTime>; 2], u64);
 
 /// What the last complete check has seen, and when.
 #[derive(Default)]
@@ -40,8 +41,9 @@ impl Settings {
     ) -> Result<(), RequestError> {
         let changed =
             |name| postgres.data_dir().join(name).metadata().and_then(|it| it.modified()).ok();
-        let version =
-            (session.row(&session.repeated(&[VERSION]).await?).await?, FILES.map(changed));
+        let writes = postgres.configuration.write_count();
+        let of_server = session.row(&session.repeated(&[VERSION]).await?).await?;
+        let version = (of_server, FILES.map(changed), writes);
         let is_known = self
             .0
             .as_ref()
@@ -50,29 +52,65 @@ impl Settings {
             let is_complete = check_all(postgres, session, is_primary).await;
             self.0 = is_complete.then(|| (version, Instant::now()));
         }
+        postgres.checks.settings_checked.send_replace(Some(writes));
         Ok(())
     }
 }
 
 /// Returns whether each check had a result.
 async fn check_all(postgres: &LocalPostgres, session: &Session, is_primary: bool) -> bool {
-    let configuration = &postgres.configuration;
-    let set = |detector, found| {
-        log_failure(found).map(|problem| postgres.context.problems.set(detector, problem))
-    };
+    let (configuration, checks) = (&postgres.configuration, &postgres.checks);
+    let note =
+        |subject, result: Result<(), RequestError>| checks.outcomes.note(subject, result).is_some();
     let read_only =
         if is_primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
+    let read_only_databases = writes::read_only_databases(session).await;
     let results = [
-        set(Detector::ReadOnlyDefault, read_only),
-        log_failure(writes::read_only_databases(session).await)
-            .map(|names| drop(postgres.checks.read_only_databases.send_replace(names))),
-        log_failure(configuration.restore_parameters(session, is_primary).await),
-        set(Detector::SettingsOverridden, configuration.overridden_settings(session).await),
-        set(Detector::FileErrors, server::file_errors(session).await),
-        log_failure(
+        report(postgres, (Detector::ReadOnlyDefault, "default_transaction_read_only"), read_only),
+        note(
+            "for read-only databases",
+            read_only_databases.map(|names| drop(checks.read_only_databases.send_replace(names))),
+        ),
+        note(
+            "Howdah's own parameters",
+            configuration.restore_parameters(session, is_primary).await,
+        ),
+        report(
+            postgres,
+            (Detector::SettingsOverridden, "the values of ALTER SYSTEM"),
+            configuration.overridden_settings(session).await,
+        ),
+        report(
+            postgres,
+            (Detector::FileErrors, "for errors in postgresql.conf"),
+            server::file_errors(session).await,
+        ),
+        note(
+            "for parameters that need a restart",
             configuration.update_pending_restart(session).await.map(drop).map_err(Into::into),
         ),
-        log_failure(configuration.check_access_rules(session).await),
+        note("the lines of pg_hba", configuration.check_access_rules(session).await),
+        note("the parameters in force", publish_values(postgres, session).await),
     ];
-    results.iter().all(Option::is_some)
+    results.into_iter().all(|has_result| has_result)
+}
+
+async fn publish_values(postgres: &LocalPostgres, session: &Session) -> Result<(), RequestError> {
+    postgres.checks.tls_files.send_replace(tls_files::in_force(postgres, session).await?);
+    postgres.checks.own_settings.send_replace(Some(own_settings::read(postgres, session).await?));
+    Ok(())
+}
+
+impl LocalPostgres {
+    /// Whether the pending parameters were not read since the configuration files were last written.
+    pub fn has_unchecked_settings(&self) -> bool {
+        *self.checks.settings_checked.borrow() != Some(self.configuration.write_count())
+    }
+
+    pub(super) fn report_refused_settings(&self) {
+        if let Some(names) = self.configuration.refused_names() {
+            self.checks
+                .update_findings(|findings| findings.set_names(Unfit::RefusedSetting, &names));
+        }
+    }
 }

@@ -13,8 +13,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::data::layout::{entries, version_dirs};
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::get;
+use crate::server::session::{SessionError, get};
 
+const SUBJECT: &str = "for unlogged tables";
 const MIN_PAUSE: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 /// A pause is this many times as long as the search before it.
@@ -44,11 +45,12 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
             if queried
                 .as_ref()
                 .is_none_or(|(at, known)| *known != files || at.elapsed() > RESULT_LIFETIME)
-                && let Ok(tables) = query(postgres, files.keys().copied().collect()).await
             {
-                postgres.checks.unlogged.send_replace(tables);
-                queried = Some((began, files));
+                let result = query(postgres, files.keys().copied().collect()).await;
+                queried = postgres.checks.outcomes.note(SUBJECT, result).map(|()| (began, files));
             }
+        } else {
+            postgres.checks.outcomes.note(SUBJECT, Ok::<_, RequestError>(()));
         }
         sleep((began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)).await;
     }
@@ -82,24 +84,36 @@ fn by_database(dirs: &Directories) -> BTreeMap<u32, usize> {
     files
 }
 
-async fn query(
-    postgres: &LocalPostgres,
-    databases: Vec<u32>,
-) -> Result<Option<UnloggedTables>, RequestError> {
-    if databases.is_empty() {
-        return Ok(None);
-    }
+/// Publishes the tables. A database that does not answer is an error, but does not hide the tables of the others.
+async fn query(postgres: &LocalPostgres, databases: Vec<u32>) -> Result<(), RequestError> {
     let sql = "SELECT datname::text FROM pg_database WHERE oid = ANY($1) AND datallowconn AND NOT datistemplate \
                AND datconnlimit <> -2 ORDER BY 1";
-    let names = postgres.sessions.session(QUERY_TIMEOUT).await?.query(sql, &[&databases]).await?;
-    let (mut count, mut example) = (0, None::<String>);
+    let names = match databases.is_empty() {
+        true => Vec::new(),
+        false => postgres.sessions.session(QUERY_TIMEOUT).await?.query(sql, &[&databases]).await?,
+    };
+    let (mut count, mut example, mut result) = (0, None::<String>, Ok(()));
     for name in names {
-        let session =
-            postgres.sessions.session_in(get(&name, 0, "a database")?, QUERY_TIMEOUT).await?;
-        let row = session.row(TABLES).await?;
-        count += row.value::<u64>(0, "a number of tables")?;
-        example = example.or(row.maybe(1, "a table")?);
+        let asking = async {
+            let session =
+                postgres.sessions.session_in(get(&name, 0, "a database")?, QUERY_TIMEOUT).await?;
+            let row = session.row(TABLES).await?;
+            Ok::<_, SessionError>((
+                row.value::<u64>(0, "a number of tables")?,
+                row.maybe(1, "a table")?,
+            ))
+        };
+        match asking.await {
+            Ok((more, first)) => (count, example) = (count + more, example.or(first)),
+            Err(why) => result = Err(why.into()),
+        }
     }
     example.iter_mut().for_each(clip);
-    Ok(example.map(|example| UnloggedTables { count, example }))
+    if result.is_ok() || example.is_some() {
+        postgres
+            .checks
+            .unlogged
+            .send_replace(example.map(|example| UnloggedTables { count, example }));
+    }
+    result
 }

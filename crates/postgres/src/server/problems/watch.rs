@@ -8,9 +8,10 @@ use howdah_guard::clock::next_tick;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::archive::ArchiveWatch;
-use super::libraries::Libraries;
+use super::program::Program;
 use super::settings::Settings;
-use super::{Detector, archive, replication, server, unlogged, volumes, writes};
+use super::tls_files::TlsWatch;
+use super::{Detector, archive, databases, replication, server, unlogged, volumes, writes};
 use crate::data::datadir::Marker;
 use crate::server::clients::{self, ClientWatch};
 use crate::server::local::{LocalPostgres, RequestError};
@@ -25,7 +26,8 @@ const MAKE_WAY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [Detector; 19] = [
+const OF_RUNNING_SERVER: [Detector; 20] = [
+    Detector::ServerCertificate,
     Detector::SettingsOverridden,
     Detector::SlotDefinition,
     Detector::Wraparound,
@@ -83,30 +85,29 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
     let archiving = async {
         loop {
             sleep_until(next_tick(INTERVAL).into()).await;
-            log_failure(archive::archive_remaining(&postgres).await);
+            postgres
+                .checks
+                .outcomes
+                .note("for WAL that is not archived", archive::archive_remaining(&postgres).await);
         }
     };
     let logical_slots = async {
         let mut woken = postgres.context.check_now.subscribe();
         loop {
             let _ = timeout_at(next_tick(INTERVAL).into(), woken.changed()).await;
-            log_failure(postgres.slots.provide_logical_slots().await);
-        }
-    };
-    let libraries = async {
-        let mut libraries = Libraries::default();
-        loop {
-            // Until the first result, a new member would serve readers with any collation.
-            let is_first = postgres.checks.has_other_collation.borrow().is_none();
-            sleep_until(next_tick(if is_first { LEADER_INTERVAL } else { INTERVAL }).into()).await;
-            log_failure(libraries.check(&postgres).await);
+            postgres
+                .checks
+                .outcomes
+                .note("the logical slots", postgres.slots.provide_logical_slots().await);
         }
     };
     let making_way = async {
         loop {
             sleep_until(next_tick(MAKE_WAY_INTERVAL).into()).await;
-            if postgres.probes.details().replayed.is_none() {
-                log_failure(postgres.sessions.make_way().await.map_err(Into::into));
+            if postgres.probes.details().replayed.is_none()
+                && let Err(why) = postgres.sessions.make_way().await
+            {
+                tracing::debug!(%why, "cannot find out whether a statement waits for the agent's sessions");
             }
         }
     };
@@ -116,11 +117,23 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
         writes,
         archiving,
         logical_slots,
-        libraries,
+        watch_files(&postgres),
+        databases::watch(&postgres),
         making_way,
         statistics,
         unlogged
     );
+}
+
+async fn watch_files(postgres: &LocalPostgres) {
+    let (mut program, mut tls) = (Program::default(), TlsWatch::default());
+    loop {
+        sleep_until(next_tick(INTERVAL).into()).await;
+        if postgres.server.postmaster().await.is_ok() {
+            postgres.context.problems.set(Detector::NewPostgres, program.check(postgres).await);
+            postgres.checks.outcomes.note("PostgreSQL's certificate", tls.check(postgres).await);
+        }
+    }
 }
 
 async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
@@ -132,7 +145,8 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
                 postgres.sessions.close_check_session();
                 postgres.checks.clients.send_replace(None);
             });
-            primary = log_failure(checked) == Some(true);
+            primary = postgres.checks.outcomes.note("the server", checked) == Some(true);
+            postgres.report_refused_settings();
         }
         Err(RequestError::NotRunning) => {
             OF_RUNNING_SERVER
@@ -140,6 +154,7 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
                 .for_each(|detector| postgres.context.problems.set(detector, None));
             *memory = Memory::default();
             clients::forget(postgres);
+            postgres.checks.own_settings.send_replace(None);
             unguarded = has_unguarded_server(postgres).await;
         }
         Err(_) => {}
@@ -156,8 +171,14 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
     postgres.data.set_oldest_wal(oldest);
 }
 
-pub(super) fn log_failure<T>(result: Result<T, RequestError>) -> Option<T> {
-    result.inspect_err(|why| tracing::debug!(%why, "a regular check has failed")).ok()
+/// Reports the result of a check. One that fails leaves its problem as it is. Returns whether there was a result.
+pub(super) fn report(
+    postgres: &LocalPostgres,
+    (detector, subject): (Detector, &'static str),
+    found: Result<Option<Problem>, RequestError>,
+) -> bool {
+    let found = postgres.checks.outcomes.note(subject, found);
+    found.map(|problem| postgres.context.problems.set(detector, problem)).is_some()
 }
 
 /// Whether an operator has started a server. In maintenance mode and on a fenced member, Howdah
@@ -171,39 +192,43 @@ async fn has_unguarded_server(postgres: &LocalPostgres) -> bool {
         && matches!(postgres.server.find_postmaster().await, Ok(None))
 }
 
-/// Sets the problems that a session can find, and repairs what Howdah controls. A check that fails leaves its problem as
-/// it is. Returns whether the server is a primary.
+/// Sets the problems that a session can find, and repairs what Howdah controls. Returns whether the server is a primary.
 async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<bool, RequestError> {
     postgres.sessions.retry_superuser();
     let session = &postgres.sessions.for_checks(QUERY_TIMEOUT).await?;
     let probe = &session.probe().await?;
-    let primary = !probe.in_recovery;
-    let set = |detector, found| {
-        log_failure(found).map(|problem| postgres.context.problems.set(detector, problem))
-    };
-    log_failure(memory.clients.check(postgres, session).await);
-    set(Detector::Archive, memory.archive.check(postgres, session).await);
+    let (primary, outcomes) = (!probe.in_recovery, &postgres.checks.outcomes);
+    outcomes.note("the clients", memory.clients.check(postgres, session).await);
+    report(
+        postgres,
+        (Detector::Archive, "the archive"),
+        memory.archive.check(postgres, session).await,
+    );
     let overrides = if primary { server::sync_commit_overrides(session).await } else { Ok(None) };
-    set(Detector::SyncCommitBypassed, overrides);
-    set(Detector::Wraparound, if primary { writes::wraparound(session).await } else { Ok(None) });
+    report(postgres, (Detector::SyncCommitBypassed, "synchronous_commit"), overrides);
+    let wraparound = if primary { writes::wraparound(session).await } else { Ok(None) };
+    report(postgres, (Detector::Wraparound, "the age of transaction IDs"), wraparound);
     let is_primary = postgres.probes.details().replayed.is_none();
-    log_failure(postgres.configuration.update_derived(is_primary).await);
-    log_failure(memory.settings.check(postgres, session, primary).await);
+    outcomes
+        .note("the parameters for slots", postgres.configuration.update_derived(is_primary).await);
+    outcomes
+        .note("the configuration files", memory.settings.check(postgres, session, primary).await);
     replication::check_stream(postgres, probe, &mut memory.not_streaming_since).await;
-    log_failure(postgres.configuration.choose_wal_source(probe).await);
+    outcomes.note("the source of WAL", postgres.configuration.choose_wal_source(probe).await);
     let followed = postgres.slots.follow_slots(session, probe).await;
     if !postgres.context.is_first_upstream(!primary) {
         postgres.probes.report_slots(followed);
     }
-    log_failure(postgres.sessions.keep_way_in(session).await);
-    log_failure(postgres.slots.check_permanent_slots(session, probe).await);
+    outcomes.note("the agent's databases", postgres.sessions.keep_way_in(session).await);
+    outcomes
+        .note("the permanent slots", postgres.slots.check_permanent_slots(session, probe).await);
     postgres
         .context
         .problems
         .set(Detector::LogicalSlot, replication::logical_slot(postgres, probe));
-    if primary {
-        log_failure(postgres.roles.restore_roles(session).await);
-    }
-    set(Detector::SlotRetainsWal, replication::check_retained_wal(postgres, session, probe).await);
+    let roles = if primary { postgres.roles.restore_roles(session).await } else { Ok(()) };
+    outcomes.note("the roles for replication", roles);
+    let retained = replication::check_retained_wal(postgres, session, probe).await;
+    report(postgres, (Detector::SlotRetainsWal, "the WAL that slots retain"), retained);
     Ok(primary)
 }

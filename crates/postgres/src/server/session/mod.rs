@@ -40,8 +40,9 @@ const PINNED: &str = "-c search_path=pg_catalog -c synchronous_commit=local -c j
     -c standard_conforming_strings=on -c max_parallel_workers_per_gather=0 -c exit_on_error=off \
     -c local_preload_libraries= -c post_auth_delay=0";
 /// Further settings that only a superuser may change. Ordinary event triggers do not fire for a replica.
-const PINNED_BY_SUPERUSER: &str =
-    "-c session_preload_libraries= -c session_replication_role=replica";
+const PINNED_BY_SUPERUSER: &str = "-c session_replication_role=replica";
+/// A missing library must not lock out the agent.
+const NO_PRELOAD: &str = "-c session_preload_libraries=";
 
 /// Keeps the agent's statements out of PostgreSQL's log and statistics. The probes alone would write thousands of lines an hour.
 const QUIET: &str = "-c log_statement=none -c log_min_duration_statement=-1 -c log_min_duration_sample=-1 \
@@ -63,6 +64,14 @@ pub struct Account<'a> {
 
 impl Account<'_> {
     fn settings(&self) -> String {
+        format!(
+            "{}{} ",
+            self.settings_with_preload(),
+            if self.is_superuser { NO_PRELOAD } else { "" }
+        )
+    }
+
+    fn settings_with_preload(&self) -> String {
         let is_new = versions::has_login_triggers(self.major);
         let settings = [
             (self.is_superuser, PINNED_BY_SUPERUSER),
@@ -250,6 +259,23 @@ pub(crate) async fn connect_to_database(
         .dbname(database);
     let session = connect_with(config, account.database, NoTls, timeout).await?;
     Ok(Session { is_superuser: account.is_superuser, ..session })
+}
+
+/// Like [`connect_to_database`] as the superuser, but the session loads the libraries that those of clients load. If it is
+/// dropped during a statement, the server ends this statement.
+pub(crate) async fn connect_like_client(
+    socket_dir: &Path,
+    port: u16,
+    (account, database): (Account<'_>, &str),
+    timeout: Duration,
+) -> Result<Session, SessionError> {
+    let options = format!(
+        "{}{QUIET} -c client_connection_check_interval=200",
+        account.settings_with_preload()
+    );
+    let mut config = Config::new();
+    config.host_path(socket_dir).port(port).user(account.user).options(options).dbname(database);
+    connect_with(config, account.database, NoTls, timeout).await
 }
 
 /// Opens a session with this configuration and the settings of every session.

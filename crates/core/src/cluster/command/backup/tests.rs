@@ -124,7 +124,13 @@ fn the_last_attempt_is_that_of_the_leader() {
         |name: &str, is_synchronous| Standby { is_synchronous, lag_bytes: 0, name: name.into() };
     let standbys = vec![standby("n2", true), standby("n3", false), standby("n4", true)];
     assert_eq!(
-        [0, 1, 2, 3].map(|attempt| runner(standbys.clone(), &"n1".into(), attempt).0),
+        [0, 1, 2, 3].map(|attempt| runner(
+            &ClusterState::default(),
+            standbys.clone(),
+            &"n1".into(),
+            attempt
+        )
+        .0),
         ["n3", "n3", "n2", "n1"]
     );
 }

@@ -52,11 +52,19 @@ impl Writer<'_> {
         let replay = Duration::from_secs(
             bytes.saturating_add(REPLAY_BYTES_PER_SECOND / 2) / REPLAY_BYTES_PER_SECOND,
         );
-        let time = duration(self.takeover_time() + replay + Duration::from_millis(499));
+        let state = self.view.state;
+        let is_last_resort = !candidates.iter().any(|name| state.is_fit(name));
+        let wait = if is_last_resort {
+            state.settings.timings().non_electable_delay
+        } else {
+            Duration::ZERO
+        };
+        let time = duration(self.takeover_time() + wait + replay + Duration::from_millis(499));
         let cause = slowest.filter(|_| !replay.is_zero());
         let is_cautious = self.view.failover_after() > self.view.state.settings.failover_after();
         let cause = match cause {
             Some(name) => format!(", because {name} has {} of WAL to replay", size(bytes)),
+            None if is_last_resort => ", although it is not fit to lead".to_owned(),
             None if is_cautious => {
                 ", because a recent stall has extended failover_after".to_owned()
             }
