@@ -122,7 +122,7 @@ impl CertificateKeeper {
                 renewal.as_ref().map(file_stamps).unwrap_or_default(),
             )
         };
-        let read = howdah_postgres::spawn_blocking(read).await;
+        let read = howdah_os::spawn_blocking(read).await;
         let failed_before =
             std::mem::replace(&mut self.load_failed, !matches!(read, Ok((Ok(_), _))));
         let (read, files) = read.map_err(|why| why.to_string())?;
@@ -170,7 +170,7 @@ impl CertificateKeeper {
             self.tls_store.clone(),
             self.postgres.as_ref().and_then(|it| it.configuration.settings().tls),
         );
-        let checked = howdah_postgres::spawn_blocking(move || {
+        let checked = howdah_os::spawn_blocking(move || {
             // Only a warning: an operator may be replacing the files one after the other.
             if is_new && let Err(why) = check::own_chain(&tls_store) {
                 tracing::warn!("{why}");
@@ -204,7 +204,7 @@ impl CertificateKeeper {
     async fn renew(&mut self, cert: &CertificateInfo) -> Option<Problem> {
         let (renewal, old) = (self.renewal.clone()?, cert.clone());
         let renew = move || (renewal.renew(&old), file_stamps(&renewal));
-        let (renewed, files) = match howdah_postgres::spawn_blocking(renew).await {
+        let (renewed, files) = match howdah_os::spawn_blocking(renew).await {
             Ok((renewed, files)) => (renewed.map_err(|why| why.to_string()), files),
             Err(why) => (Err(why.to_string()), Stamps::new()),
         };

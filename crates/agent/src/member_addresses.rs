@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::ClusterState;
+use howdah_os::lookup::Lookup;
 use howdah_postgres::settings::MemberAddresses;
-use howdah_rpc::lookup::Lookup;
 
 use crate::context::Context;
 

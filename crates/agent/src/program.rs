@@ -36,7 +36,7 @@ impl Program {
             .args(["config", "check", "--static", "-c"])
             .arg(&node.config.file)
             .stdin(Stdio::null());
-        let output = howdah_postgres::spawn_blocking(move || check.output()).await;
+        let output = howdah_os::spawn_blocking(move || check.output()).await;
         let output = output.map_err(std::io::Error::other).flatten();
         let output =
             output.map_err(|why| Diagnostic(format!("cannot run {}: {why}", program.display())))?;

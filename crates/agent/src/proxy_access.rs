@@ -25,7 +25,7 @@ pub async fn run(context: Arc<Context>, proxy: Arc<Proxy>) {
         let admitted = status.borrow().admits_clients;
         let input = (context.clone(), proxy.clone());
         // This reads files and resolves a name. If it hangs, a reload must still change the networks.
-        let read = howdah_postgres::spawn_blocking(move || read_files(&input.0, &input.1));
+        let read = howdah_os::spawn_blocking(move || read_files(&input.0, &input.1));
         let pause = async {
             let _ = read.await;
             tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;

@@ -17,7 +17,7 @@ use howdah_guard::support::Pace;
 use howdah_guard::support::datagram::Key;
 use howdah_guard::wire::{Network, Reply, Request};
 use howdah_node::NodeHandle;
-use howdah_rpc::lookup::Lookup;
+use howdah_os::lookup::Lookup;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 

@@ -123,9 +123,8 @@ pub(crate) async fn answer(node: &NodeHandle) -> Result<LogsResponse, Status> {
         let logs = of_postgres(&config).into_iter().chain([("howdah.log".to_owned(), own)]);
         logs.map(|(name, text)| (name, redacted(&text, &secrets))).collect::<HashMap<_, _>>()
     };
-    let logs = howdah_postgres::spawn_blocking(read)
-        .await
-        .map_err(|why| Status::internal(why.to_string()))?;
+    let logs =
+        howdah_os::spawn_blocking(read).await.map_err(|why| Status::internal(why.to_string()))?;
     Ok(LogsResponse { logs })
 }
 

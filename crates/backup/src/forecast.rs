@@ -66,7 +66,7 @@ async fn data_bytes_at(data_dir: &Path, plan: &Plan, catalog: &Catalog, at: Lsn)
         None => {
             let dirs = ["base", "pg_tblspc"].map(|name| data_dir.join(name));
             let measure = move || dirs.iter().map(|dir| tree_bytes(dir, 4)).sum();
-            (plan.reach.end, howdah_postgres::spawn_blocking(measure).await?)
+            (plan.reach.end, howdah_os::spawn_blocking(measure).await?)
         }
     };
     let share =

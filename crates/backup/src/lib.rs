@@ -186,8 +186,7 @@ pub fn create_dir(path: &Path) -> Result<()> {
 /// Removes a directory, which can be large.
 pub async fn remove_dir(path: &Path) -> Result<()> {
     let path = path.to_owned();
-    Ok(howdah_postgres::spawn_blocking(move || howdah_postgres::files::remove_tree(&path))
-        .await??)
+    Ok(howdah_os::spawn_blocking(move || howdah_postgres::files::remove_tree(&path)).await??)
 }
 
 /// The space that this user has on the volumes of these directories, which do not have to exist.

@@ -38,7 +38,7 @@ pub(crate) async fn fold<T: Send + 'static>(
         }
         Ok(result)
     };
-    howdah_postgres::spawn_blocking(read).await?
+    howdah_os::spawn_blocking(read).await?
 }
 
 /// Fetches a segment that the archive must have. `data_dir` is any data of the cluster.

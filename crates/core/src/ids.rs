@@ -173,7 +173,7 @@ pub struct HistoryEntry {
     pub end: Lsn,
 }
 
-/// A reading of the boot clock (`howdah_guard::clock`) in nanoseconds. Readings of different machines are never
+/// A reading of the boot clock (`howdah_os::clock`) in nanoseconds. Readings of different machines are never
 /// compared.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

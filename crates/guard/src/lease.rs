@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use howdah_core::{BootInstant, Epoch};
+use howdah_os::clock::Reading;
 
-use crate::clock::Reading;
 use crate::wire::{Armed, Refusal};
 
 /// If `Reading::suspended` grows by more than this, the machine was suspended. Less is jitter.

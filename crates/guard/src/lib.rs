@@ -19,7 +19,6 @@
 
 mod cgroup;
 pub mod client;
-pub mod clock;
 pub mod environment;
 mod fault_injection;
 mod frame;

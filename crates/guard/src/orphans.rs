@@ -9,10 +9,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use howdah_os::clock::monotonic_now;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::clock::monotonic_now;
 use crate::lock_file;
 use crate::procfs::{self, Scan};
 

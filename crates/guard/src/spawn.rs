@@ -14,12 +14,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use howdah_core::BootInstant;
+use howdah_os::clock::boot_now;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
 use nix::unistd::{ForkResult, fork};
 
 use crate::cgroup::Cgroup;
-use crate::clock::boot_now;
 use crate::log::log;
 use crate::sys;
 use crate::wire::FD_VARIABLE;

@@ -4,8 +4,8 @@
 //! received, but a message that is delayed for seconds can be wrong by up to 8 % of the delay.
 
 use howdah_core::BootInstant;
+use howdah_os::clock::{boot_now, boottime_now};
 
-use crate::clock::{boot_now, boottime_now};
 use crate::wire::{Reply, Request, Status};
 
 /// Converts the time in a request from or to a program that uses version 1.

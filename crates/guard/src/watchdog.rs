@@ -8,11 +8,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_core::BootInstant;
+use howdah_os::clock::timer_span;
 use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 
 use crate::client::{GuardCallError, GuardClient};
-use crate::clock::timer_span;
 use crate::orphans::{OrphanError, suspend_postgres_of};
 use crate::wire::Request;
 

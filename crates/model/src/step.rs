@@ -7,8 +7,8 @@ use howdah_core::cluster::command::{CastBallot, CloseElection, OpenElection, Ren
 use howdah_core::member::host::Arming;
 use howdah_core::member::lease::{ForGuard, Lease};
 use howdah_core::{Ballot, Command, Incarnation, LeaderRecord, Nonce, Position, WallTime};
-use howdah_guard::clock::Reading;
 use howdah_guard::wire::Armed;
+use howdah_os::clock::Reading;
 
 use crate::act::{Act, kill_limit};
 use crate::log::LogState;

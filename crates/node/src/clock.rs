@@ -6,7 +6,7 @@
 use howdah_core::WallTime;
 
 /// The boot clock, which continues while the machine is suspended.
-pub use howdah_guard::clock::boot_now as boot;
+pub use howdah_os::clock::boot_now as boot;
 
 #[allow(clippy::disallowed_methods, reason = "decisions do not use it")]
 pub fn wall() -> WallTime {
@@ -20,7 +20,7 @@ pub fn rfc3339(at: WallTime) -> String {
     jiff::Timestamp::from_millisecond(ms).map(|at| at.to_string()).unwrap_or_default()
 }
 
-/// The time for the next round of a regular task; see [`howdah_guard::clock::next_tick`].
+/// The time for the next round of a regular task; see [`howdah_os::clock::next_tick`].
 pub fn next_tick(every: std::time::Duration) -> tokio::time::Instant {
-    howdah_guard::clock::next_tick(every).into()
+    howdah_os::clock::next_tick(every).into()
 }

@@ -13,7 +13,6 @@
 //! functions that link or remove many files, on a blocking thread.
 
 pub mod actions;
-mod blocking;
 mod conf;
 mod data;
 pub mod failpoint;
@@ -28,8 +27,6 @@ pub mod tool;
 pub mod upgrade;
 pub mod versions;
 mod wal;
-
-pub use blocking::spawn_blocking;
 
 // What other crates and the tests use of the folders.
 pub use conf::{args, hba, judge, passfile, prepare, running, settings, sockets, trial};

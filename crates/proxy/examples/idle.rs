@@ -49,7 +49,7 @@ fn run_proxy() -> Result<(), AnyError> {
         name: "n1".into(),
         address: address.trim().to_owned(),
         epoch: Epoch(1),
-        until: Some(BootInstant(howdah_guard::clock::boot_now().0 + 3_600_000_000_000)),
+        until: Some(BootInstant(howdah_os::clock::boot_now().0 + 3_600_000_000_000)),
         open: true,
         ..Leader::default()
     };

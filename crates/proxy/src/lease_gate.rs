@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use howdah_core::{BootInstant, Epoch};
-use howdah_guard::clock::boot_now;
+use howdah_os::clock::boot_now;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 

@@ -14,19 +14,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use howdah_rpc::incoming::canonical;
+use howdah_os::lookup::canonical;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::Kind;
 use crate::counters::Counters;
 use crate::error_response::{self, CANNOT_CONNECT_NOW, ErrorResponse, PROTOCOL_VIOLATION};
 use crate::listener::{Listener, NoServer, Server, Target};
 use crate::packet::{self, StartupRequest};
 use crate::response_filter::ResponseFilter;
 use crate::waiting::Client;
-use crate::{admission, cancel, connect, header};
+use crate::{Kind, admission, cancel, connect, header};
 
 /// How long a client may take for each packet. PostgreSQL's own authentication_timeout is one
 /// minute.

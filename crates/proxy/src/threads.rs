@@ -11,17 +11,16 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use howdah_rpc::incoming::canonical;
+use howdah_os::lookup::canonical;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::Kind;
 use crate::counters::{Counters, Counts};
 use crate::listener::Listener;
-use crate::session;
+use crate::{Kind, session};
 
 /// Connections that the kernel queues for a busy port.
 const BACKLOG: u32 = 4096;

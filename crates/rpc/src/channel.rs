@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_os::lookup::Lookup;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::JoinSet;
@@ -16,7 +17,6 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::access::Access;
-use crate::lookup::Lookup;
 
 /// Prefix of an address that is the path of a local socket.
 pub const SOCKET_PREFIX: &str = "unix:";

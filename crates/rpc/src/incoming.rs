@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use howdah_os::lookup::canonical;
 use howdah_pki::tls_store::{CertificateValidity, verified_identity};
 use howdah_pki::{Role, TlsStore};
 use nix::unistd::{Uid, User};
@@ -97,11 +98,6 @@ pub fn incoming(
     let (sender, receiver) = mpsc::channel(64);
     tokio::spawn(accept(listener, Arc::new(Acceptor::new(access, protocol)), sender));
     ReceiverStream::new(receiver)
-}
-
-/// A port for both families of addresses shows those of IPv4 in the form of IPv6.
-pub fn canonical(address: SocketAddr) -> SocketAddr {
-    SocketAddr::new(address.ip().to_canonical(), address.port())
 }
 
 async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>, sender: Sender) {

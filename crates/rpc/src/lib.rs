@@ -10,7 +10,6 @@ pub mod convert;
 pub mod error_reason;
 pub mod incoming;
 pub mod log_throttle;
-pub mod lookup;
 pub mod peer_client;
 pub mod permissions;
 pub mod status_stream;

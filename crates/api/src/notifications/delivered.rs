@@ -71,7 +71,7 @@ impl Delivered {
                     .map_err(|why| why.to_string())
             }
         };
-        if let Ok(Err(why)) = howdah_postgres::spawn_blocking(save).await {
+        if let Ok(Err(why)) = howdah_os::spawn_blocking(save).await {
             tracing::debug!(%why, "cannot save which notifications were delivered");
         }
     }

@@ -81,7 +81,7 @@ async fn for_log(objects: Objects, run: &Run) -> Result<Objects, OperationError>
         }
         objects
     };
-    howdah_postgres::spawn_blocking(hash).await.map_err(|_| OperationError::Interrupted)
+    howdah_os::spawn_blocking(hash).await.map_err(|_| OperationError::Interrupted)
 }
 
 async fn follow(run: &Run, id: u64, mut events: EventReporter<'_>) -> Outcome {

@@ -154,7 +154,7 @@ pub(crate) async fn checked(
     let check = move || {
         cluster::edit(&old, edit, (!config.is_witness).then(|| config.for_present_data()).as_ref())
     };
-    let checked = howdah_postgres::spawn_blocking(check).await;
+    let checked = howdah_os::spawn_blocking(check).await;
     let edited = checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
     let changes = cluster::changes(&state.settings, &edited.settings);
     if !changes.is_empty() {

@@ -43,8 +43,7 @@ pub(super) async fn renew(
         .renewal()
         .ok_or_else(|| Status::failed_precondition("the member does not have the CA's key"))?;
     let renewed =
-        howdah_postgres::spawn_blocking(move || renewal.authority()?.prolong(&old, &identity))
-            .await;
+        howdah_os::spawn_blocking(move || renewal.authority()?.prolong(&old, &identity)).await;
     let pem = renewed
         .map_err(|why| Status::internal(why.to_string()))?
         .map_err(|why| Status::failed_precondition(why.to_string()))?;

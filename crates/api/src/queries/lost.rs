@@ -14,7 +14,7 @@ const MAX_LISTED: usize = 1000;
 
 pub(crate) async fn answer(node: &NodeHandle) -> Result<LostResponse, Status> {
     let data_dir = node.data_dir().to_owned();
-    let read = howdah_postgres::spawn_blocking(move || all_manifests(&data_dir)).await;
+    let read = howdah_os::spawn_blocking(move || all_manifests(&data_dir)).await;
     let rescues = read
         .map_err(|why| why.to_string())
         .and_then(|manifests| manifests.map_err(|why| why.to_string()))

@@ -56,8 +56,7 @@ impl OwnCertificates {
         loop {
             let _ = timeout_at(clock::next_tick(CHECK_INTERVAL), reloads.changed()).await;
             let own = self.clone();
-            let Ok(result) = howdah_postgres::spawn_blocking(move || own.load_if_changed()).await
-            else {
+            let Ok(result) = howdah_os::spawn_blocking(move || own.load_if_changed()).await else {
                 continue;
             };
             // The first failure is not reported, because the files may be replaced one after the other.

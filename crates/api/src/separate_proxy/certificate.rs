@@ -3,9 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use howdah_core::text::plain;
+use howdah_os::spawn_blocking;
 use howdah_pki::TlsStore;
 use howdah_pki::certificate_info::wall_clock;
-use howdah_postgres::spawn_blocking;
 use howdah_rpc::access::Access;
 use howdah_rpc::channel;
 use howdah_rpc::control::ViewerCertificate;

@@ -184,7 +184,7 @@ impl<'a, E: Engine> Feed<'a, E> {
             let halt = scan.records(&mut at, (until, major), |record| notes.add(record, &target));
             halt.map(|halt| (halt, at, notes))
         };
-        let (halt, at, mut notes) = howdah_postgres::spawn_blocking(read).await??;
+        let (halt, at, mut notes) = howdah_os::spawn_blocking(read).await??;
         for new in std::mem::take(&mut notes.tablespaces) {
             let link = self.dir.join("pg_tblspc").join(new.oid.to_string());
             // The backup has a tablespace that was created while it ran.
@@ -255,7 +255,7 @@ impl<'a, E: Engine> Feed<'a, E> {
         });
         let remove =
             move || replayed.iter().try_for_each(|it| files::remove_if_there(it).map(drop));
-        Ok(howdah_postgres::spawn_blocking(remove).await??)
+        Ok(howdah_os::spawn_blocking(remove).await??)
     }
 
     fn report(&self, at: Lsn) {

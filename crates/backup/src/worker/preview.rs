@@ -33,7 +33,7 @@ pub async fn preview<'a>(
     choice::named(backup, store)?;
     let (programs, major) =
         (config.postgresql.programs.clone(), state.postgres_major().unwrap_or_default());
-    let install = howdah_postgres::spawn_blocking(move || programs.find(major)).await?;
+    let install = howdah_os::spawn_blocking(move || programs.find(major)).await?;
     let install = &install.map_err(|why| BackupError(why.to_string()))?;
     // The leader has all WAL that is not archived yet.
     let runner = state.held().map_or(&node.me, |record| &record.holder).clone();

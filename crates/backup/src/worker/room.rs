@@ -5,8 +5,9 @@ use std::time::Duration;
 use howdah_core::Position;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::status::MemberState;
+use howdah_os::spawn_blocking;
+use howdah_postgres::archived;
 use howdah_postgres::control::ControlData;
-use howdah_postgres::{archived, spawn_blocking};
 use tokio::time::sleep;
 
 use super::{QUERY_LIMIT, Worker};

@@ -89,7 +89,7 @@ impl Worker {
         let file = self.scratch_file(name)?;
         let copy =
             move || std::fs::copy(&original, &file.path).context("copy", &original).map(|_| file);
-        Ok(howdah_postgres::spawn_blocking(copy).await??)
+        Ok(howdah_os::spawn_blocking(copy).await??)
     }
 
     /// The file of a segment. PostgreSQL renames old files for future use, so the name does not prove the contents.
@@ -109,7 +109,7 @@ impl Worker {
             }
             Ok((u64::from_ne_bytes(address) == segment.lsn.0).then_some(file))
         };
-        howdah_postgres::spawn_blocking(check).await?
+        howdah_os::spawn_blocking(check).await?
     }
 
     /// Stores the history of `timeline` and its ancestors. PostgreSQL takes the first missing number for the end of all

@@ -88,8 +88,7 @@ pub(super) async fn restore(local: &LocalBackups, engine: &PgBackRest) -> Result
     config.postgresql.bin_dir.clone_from(&local.postgres.install().bin_dir);
     // PostgreSQL's programs validate the parameters.
     let read =
-        howdah_postgres::spawn_blocking(move || cluster::from_store(&config, &text, servers))
-            .await?;
+        howdah_os::spawn_blocking(move || cluster::from_store(&config, &text, servers)).await?;
     let FromStore { settings, left_out } = read.map_err(|why| {
         BackupError(format!("the settings in the archive are damaged ({why}); remove the file howdah-settings.json there"))
     })?;

@@ -61,7 +61,7 @@ impl Worker {
             let free = free_bytes(tablespaces.iter().map(|(_, dir)| &**dir).chain([&*data_dir]));
             Ok((swap::kept_data(&data_dir)?.is_some(), free - free % SPACE_STEP))
         };
-        let found = howdah_postgres::spawn_blocking(update).await??;
+        let found = howdah_os::spawn_blocking(update).await??;
         self.publish(|facts| {
             (facts.has_previous_data, facts.free_bytes) = found;
             facts.certificate_name = Some(self.certificate_name());

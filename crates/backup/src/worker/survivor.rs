@@ -83,7 +83,7 @@ impl Archived {
         let (path, in_dir) = (self.path.clone(), dir.clone());
         let major = node.state().members.get(&node.me).map_or(0, |it| it.postgres_major);
         let search = move || wal::scan(in_dir, &path).last_commit(end.lsn, 1, major);
-        let found = howdah_postgres::spawn_blocking(search).await?;
+        let found = howdah_os::spawn_blocking(search).await?;
         crate::remove_dir(&dir).await?;
         fetched.map(|()| found.map(|micros| WallTime(micros / 1000)))
     }

@@ -5,11 +5,11 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use howdah_core::Epoch;
 use howdah_core::cluster::support::{SupportReport, Terms};
+use howdah_os::clock::{Reading, boot_now};
 use nix::sys::signal::Signal;
 
 use super::Guard;
 use super::kill::{KillReason, send};
-use crate::clock::{Reading, boot_now};
 use crate::log::log;
 use crate::procfs::Scan;
 use crate::support::datagram::{self, Datagram};

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use howdah_core::BootInstant;
+use howdah_os::clock::boot_now;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -12,7 +13,6 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use super::Guard;
 use super::kill::{KillReason, send};
 use super::link::Link;
-use crate::clock::boot_now;
 use crate::log::log;
 use crate::options::EXIT_FOR_INSTALLED;
 use crate::spawn::{Inherited, Program, spawn};

@@ -13,11 +13,11 @@
 use std::time::Duration;
 
 use howdah_core::{BootInstant, Epoch};
+use howdah_os::clock::boot_now;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::Guard;
-use crate::clock::boot_now;
 use crate::log::{self, log};
 use crate::procfs::Scan;
 use crate::sys;

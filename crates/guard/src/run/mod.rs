@@ -22,6 +22,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_core::{BootInstant, Incarnation};
+use howdah_os::clock::{Reading, boot_now, timer_span};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
 use nix::sys::signalfd::SignalFd;
@@ -29,7 +30,6 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{Expiration, TimerFd, TimerSetTimeFlags};
 
 use crate::cgroup::Cgroup;
-use crate::clock::{Reading, boot_now, timer_span};
 use crate::lease::Lease;
 use crate::log::{self, log};
 use crate::options::{AgentCommand, GuardOptions};

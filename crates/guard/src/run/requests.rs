@@ -5,22 +5,20 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::path::PathBuf;
 
 use howdah_core::{BootInstant, Epoch};
+use howdah_os::clock::{Reading, boot_now};
 use nix::sys::signal::Signal;
 
 use super::Guard;
 use super::kill::{KillReason, send};
 use super::link::Link;
-use crate::clock::{Reading, boot_now};
-use crate::lock_file;
 use crate::log::log;
-use crate::procfs;
-use crate::signal_file;
 use crate::spawn::{self, Program};
 use crate::vip::VipProcess;
 use crate::wire::{
     Armed, Postmaster, ProcessInfo, Refusal, Reply, Request, StartPostgres, Status, VERSION,
     VERSION_MIN,
 };
+use crate::{lock_file, procfs, signal_file};
 
 /// Work that a child process does, because the disk may hang.
 #[derive(Debug)]

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use howdah_core::BootInstant;
+use howdah_os::clock::boot_now;
 use nix::sys::signal::Signal;
 
 use super::Guard;
 use super::kill::{KillReason, send};
-use crate::clock::boot_now;
 use crate::log::log;
 use crate::wire::Event;
 

@@ -4,6 +4,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use howdah_core::BootInstant;
+use howdah_os::clock::{boot_now, timer_span};
 use nix::errno::Errno;
 use nix::net::if_::if_nametoindex;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -12,9 +13,9 @@ use nix::sys::socket::{MsgFlags, recv, send};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, setsid};
 
+use super::announce::announce;
 use super::netlink::{Addresses, Found, NO_END};
-use super::{MESSAGE, Vip, VipCommand, VipStatus, announce::announce};
-use crate::clock::{boot_now, timer_span};
+use super::{MESSAGE, Vip, VipCommand, VipStatus};
 use crate::log::log;
 use crate::sys;
 

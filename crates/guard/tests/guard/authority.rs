@@ -57,7 +57,7 @@ pub fn promotion_requires_the_armed_epoch() {
     let disarm = Request::Disarm { epoch: Epoch(2), renewals: 0, lease_lost: false };
     assert_eq!(member.ask(disarm), Reply::Done);
     assert_eq!(promote(2), Reply::Refused(Refusal::NotArmed));
-    let deadline = howdah_guard::clock::boot_now() + Duration::from_secs(9);
+    let deadline = howdah_os::clock::boot_now() + Duration::from_secs(9);
     let again =
         Request::Arm { epoch: Epoch(2), renewals: 0, deadline, cut: false, has_support: false };
     let refused = Refusal::NotNewer { epoch: Epoch(2), renewals: 0 };

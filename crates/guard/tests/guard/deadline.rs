@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use howdah_core::Epoch;
-use howdah_guard::clock::boot_now;
 use howdah_guard::wire::{Event, KillPath};
+use howdah_os::clock::boot_now;
 use nix::sys::signal::Signal;
 
 use crate::member::{KILL_LIMIT, Member, check_kill_time, is_alive, signal, until};

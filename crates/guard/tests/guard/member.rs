@@ -10,8 +10,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use howdah_core::Epoch;
-use howdah_guard::clock::boot_now;
 use howdah_guard::wire::{Event, Reply, Request, StartPostgres, Status};
+use howdah_os::clock::boot_now;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User};
 

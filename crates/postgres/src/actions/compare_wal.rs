@@ -31,7 +31,7 @@ pub async fn compare(
         return Ok(Answer::SameWal(None));
     };
     let read = move || sample.read(&data_dir, &history, end.position.timeline);
-    let Some(own) = crate::spawn_blocking(read).await?? else {
+    let Some(own) = howdah_os::spawn_blocking(read).await?? else {
         return Ok(Answer::SameWal(None));
     };
     let ended = |&(timeline, end): &(_, Option<_>)| Some(HistoryEntry { timeline, end: end? });

@@ -243,7 +243,7 @@ pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), Re
         return Ok(Marker::Restoring.clear(&data_dir)?);
     }
     // This can delete the data that an earlier copy has replaced, which may take minutes.
-    Ok(crate::spawn_blocking(move || swap::swap_in(&data_dir, keep_old)).await??)
+    Ok(howdah_os::spawn_blocking(move || swap::swap_in(&data_dir, keep_old)).await??)
 }
 
 /// Removes the data that a copy has replaced, if any. Called whenever this member begins to stream.
@@ -254,5 +254,5 @@ pub async fn remove_old_data(postgres: &LocalPostgres) -> Result<(), RequestErro
         kept_wal::remove_links(&data_dir)?;
         swap::remove_replaced(&data_dir)
     };
-    Ok(crate::spawn_blocking(remove).await??)
+    Ok(howdah_os::spawn_blocking(remove).await??)
 }

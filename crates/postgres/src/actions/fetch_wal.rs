@@ -204,7 +204,7 @@ impl Incoming {
 
     /// Reads the new records, and returns the end of the last valid one.
     pub async fn valid_end(self) -> Result<Option<Position>, RequestError> {
-        crate::spawn_blocking(move || {
+        howdah_os::spawn_blocking(move || {
             let scan =
                 WalScan::of(&self.data_dir, &self.control, &self.ancestors, self.to.timeline);
             match (WalScan { wal_dir: self.dir(), ..scan }).disk_end(self.from) {
@@ -254,7 +254,7 @@ pub async fn add(postgres: &LocalPostgres, fetch: &Fetch) -> Result<(), RequestE
     // The zeros at the end must not replace WAL that an interrupted attempt has added.
     if find_end().await?.0.lsn < fetch.to.lsn {
         let files = incoming.clone();
-        crate::spawn_blocking(move || files.move_files()).await??;
+        howdah_os::spawn_blocking(move || files.move_files()).await??;
     }
     discard(postgres).await?;
     let (end, _) = find_end().await?;
@@ -281,7 +281,7 @@ pub async fn check_restart(postgres: &LocalPostgres) -> Result<(), RequestError>
 /// Removes the WAL that was fetched, but not added.
 pub async fn discard(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let dir = directory(postgres);
-    Ok(crate::spawn_blocking(move || files::remove_tree(&dir)).await??)
+    Ok(howdah_os::spawn_blocking(move || files::remove_tree(&dir)).await??)
 }
 
 #[cfg(test)]

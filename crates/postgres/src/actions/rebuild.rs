@@ -158,7 +158,7 @@ pub async fn rewind(
     }
     postgres.diagnosis.forget_damage();
     if let Some(kept) = kept {
-        let count = crate::spawn_blocking(move || kept.put_back()).await??;
+        let count = howdah_os::spawn_blocking(move || kept.put_back()).await??;
         tracing::debug!(count, "restored WAL that recovery may need");
     }
     rewind::finish_rewind(
@@ -178,7 +178,8 @@ pub async fn rewind(
 
 async fn keep_log(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
-    match crate::spawn_blocking(move || kept_log::keep(&data_dir, kept_log::KEPT_BYTES)).await? {
+    match howdah_os::spawn_blocking(move || kept_log::keep(&data_dir, kept_log::KEPT_BYTES)).await?
+    {
         Ok(kept) => {
             tracing::info!("PostgreSQL's log from before the rewind is in {}", kept.display())
         }
@@ -195,7 +196,7 @@ async fn keep_common_wal(
     control: &ControlData,
 ) -> Result<Option<KeptWal>, RequestError> {
     let (data_dir, size) = (data_dir.to_owned(), control.wal_segment_size);
-    let kept = crate::spawn_blocking(move || kept_wal::keep(&data_dir, fork.lsn, size));
+    let kept = howdah_os::spawn_blocking(move || kept_wal::keep(&data_dir, fork.lsn, size));
     Ok(match kept.await? {
         Ok(kept) => Some(kept),
         Err(why) => {
@@ -231,7 +232,7 @@ async fn save_diverged(
         %fork, %end, commits = saved.commits,
         "saved the WAL that only this member had; `howdah history --lost` lists its transactions"
     );
-    if let Err(why) = crate::spawn_blocking(move || saved_wal::prune(&save.data_dir)).await? {
+    if let Err(why) = howdah_os::spawn_blocking(move || saved_wal::prune(&save.data_dir)).await? {
         tracing::warn!(%why, "cannot remove WAL that earlier rewinds have saved");
     }
     Ok(saved.is_complete())

@@ -24,7 +24,7 @@ async fn discard_if_failed(
 ) -> Result<(), RequestError> {
     if result.is_err() {
         let data_dir = postgres.data_dir();
-        crate::spawn_blocking(move || restored::discard_unfinished(&data_dir, false)).await??;
+        howdah_os::spawn_blocking(move || restored::discard_unfinished(&data_dir, false)).await??;
     }
     result
 }

@@ -161,7 +161,7 @@ impl Destination {
         let linked = linked.filter(|dir| Place::of_staged_tablespace(dir, Stage::New).is_some());
         let dirs: Vec<PathBuf> = linked.chain(self.dirs()).collect();
         let remove = move || dirs.iter().try_for_each(|dir| crate::data::layout::remove_stage(dir));
-        Ok(crate::spawn_blocking(remove).await??)
+        Ok(howdah_os::spawn_blocking(remove).await??)
     }
 
     /// Marks the copy as unfinished, and removes an earlier one.

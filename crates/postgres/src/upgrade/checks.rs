@@ -69,7 +69,7 @@ pub async fn findings(
 ) -> Result<Findings, RequestError> {
     let (obstacles, postgres) =
         (super::obstacles::of_member(postgres, to, &needs).await?, postgres.clone());
-    crate::spawn_blocking(move || {
+    howdah_os::spawn_blocking(move || {
         let mut findings = Findings { obstacles, ..Findings::default() };
         findings.measure(&postgres.data_dir())?;
         match postgres.context.programs.find(to) {

@@ -93,7 +93,7 @@ pub async fn find_old(postgres: &LocalPostgres) -> Result<(), RequestError> {
         require_checkpoint(&dir, &control)?;
         if is_in_use { Ok(()) } else { inventory::compare(&dir) }
     };
-    crate::spawn_blocking(check).await?
+    howdah_os::spawn_blocking(check).await?
 }
 
 /// Without this record, PostgreSQL does not start.

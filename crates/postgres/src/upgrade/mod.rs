@@ -61,7 +61,7 @@ impl Work {
         work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
     ) -> Result<T, RequestError> {
         let lock = self.stages.clone().lock_owned().await;
-        crate::spawn_blocking(move || {
+        howdah_os::spawn_blocking(move || {
             let _lock = lock;
             work()
         })

@@ -71,7 +71,7 @@ fn of_debian(data_dir: &Path) -> Option<Problem> {
 /// The problem of a machine on which Debian lists the data as a cluster of its own.
 pub async fn debian_cluster(postgres: &LocalPostgres) -> Option<Problem> {
     let data_dir = postgres.data_dir();
-    crate::spawn_blocking(move || of_debian(&data_dir)).await.ok()?
+    howdah_os::spawn_blocking(move || of_debian(&data_dir)).await.ok()?
 }
 
 /// Whether the user's own command or library archives the WAL.

@@ -95,7 +95,7 @@ impl Workshop {
     /// Removes what an earlier run has left.
     pub async fn clear(&self) -> Result<(), RequestError> {
         let dir = self.dir.clone();
-        crate::spawn_blocking(move || remove(&dir)).await??;
+        howdah_os::spawn_blocking(move || remove(&dir)).await??;
         // After a kill, the process id in it can belong to another program.
         files::remove_if_there(&crate::conf::sockets::lock_file(&self.socket_dir, self.port))?;
         Ok(())

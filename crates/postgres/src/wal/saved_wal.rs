@@ -98,7 +98,7 @@ pub async fn save_divergent_wal(install: &Install, save: &Save) -> Result<Manife
         return Ok(manifest);
     }
     let job = save.clone();
-    let mut manifest = crate::spawn_blocking(move || copy(&job)).await??;
+    let mut manifest = howdah_os::spawn_blocking(move || copy(&job)).await??;
     if manifest.files.is_empty() {
         manifest.unread = Some("no WAL after the fork point was saved".to_owned());
     } else {

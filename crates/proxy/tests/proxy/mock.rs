@@ -195,7 +195,7 @@ pub fn topology(epoch: u64, members: &[(&str, SocketAddr)]) -> Topology {
         name: (*name).into(),
         address: address.to_string(),
         epoch: Epoch(epoch),
-        until: Some(BootInstant(howdah_guard::clock::boot_now().0 + 60_000_000_000)),
+        until: Some(BootInstant(howdah_os::clock::boot_now().0 + 60_000_000_000)),
         open: true,
         ..Leader::default()
     });

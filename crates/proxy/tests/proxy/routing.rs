@@ -74,7 +74,7 @@ async fn data_of_the_primary_is_not_forwarded_after_the_deadline() {
     // The lease is valid, so the session continues.
     writer.write_all(b"d\0\0\0\x04").await.unwrap();
     assert_eq!(read_bytes(&mut writer, 5).await, b"d\0\0\0\x04");
-    present.leader.as_mut().unwrap().until = Some(BootInstant(howdah_guard::clock::boot_now().0));
+    present.leader.as_mut().unwrap().until = Some(BootInstant(howdah_os::clock::boot_now().0));
     proxy.update(&present);
     writer.write_all(b"d\0\0\0\x04").await.unwrap();
     assert_eq!(read_bytes(&mut writer, 5).await, b"");

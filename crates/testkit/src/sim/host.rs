@@ -14,9 +14,9 @@ use howdah_core::member::view::{ClusterData, DataView, Replay};
 use howdah_core::member::{Config, Identity, Member};
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Epoch, Incarnation, Lsn, MemberName, Position, Timeline};
-use howdah_guard::clock::Reading;
 use howdah_guard::lease::Lease;
 use howdah_guard::wire::Refusal;
+use howdah_os::clock::Reading;
 
 use super::procedures::Runners;
 use crate::wal::{Sender, Wal};

@@ -200,7 +200,7 @@ impl Configuration {
         }
         let target = dir.clone();
         let saved =
-            crate::spawn_blocking(move || last_valid.map(|it| it.save(&target)).transpose());
+            howdah_os::spawn_blocking(move || last_valid.map(|it| it.save(&target)).transpose());
         let paths = saved.await?.map_err(|why| RequestError::Failed(why.to_string()))?;
         let before = std::mem::replace(&mut *lock(&self.kept_certificates), paths);
         match self.rewrite_files().await {

@@ -11,7 +11,7 @@ use howdah_core::member::host::Event;
 use howdah_core::status::problem::VolumeState;
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem};
-use howdah_guard::clock::{boot_now, next_tick};
+use howdah_os::clock::{boot_now, next_tick};
 
 use super::excuses::{self, Load};
 use super::probe::NoStatus;
@@ -170,7 +170,7 @@ impl Probes {
     /// The login of an ordinary role reads more catalogs than that of the superuser, so a lock can block only the clients.
     async fn report_waiting_logins(&self, memory: &mut Memory, now: BootInstant) {
         let (pid, limit) = (memory.order.pid, self.context.timings().check_step);
-        let reading = crate::spawn_blocking(move || excuses::login_waits_for_lock(pid));
+        let reading = howdah_os::spawn_blocking(move || excuses::login_waits_for_lock(pid));
         let Ok(Ok(do_wait)) = tokio::time::timeout(limit, reading).await else { return };
         memory.logins_wait_since = do_wait.then(|| memory.logins_wait_since.unwrap_or(now));
         memory.must_repeat |= do_wait;
@@ -313,8 +313,9 @@ impl Probes {
     async fn excuse_for_delay(&self, memory: &mut Memory, before: Option<Load>) -> Option<Excuse> {
         let pid = memory.order.pid;
         // Reading a title can wait for the process.
-        let reading =
-            crate::spawn_blocking(move || (Load::read(pid), excuses::login_waits_for_lock(pid)));
+        let reading = howdah_os::spawn_blocking(move || {
+            (Load::read(pid), excuses::login_waits_for_lock(pid))
+        });
         let limit = self.context.timings().check_step;
         let (load, mut is_locked) = tokio::time::timeout(limit, reading).await.ok()?.ok()?;
         let is_overload = before.is_some_and(|before| load.is_overload(&before));

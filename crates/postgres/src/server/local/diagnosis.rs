@@ -57,7 +57,7 @@ impl Diagnosis {
             (self.context.data_dir(), diagnosis.before_start.clone(), diagnosis.was_ready)
         };
         let read = move || since.later_messages(&data_dir).cause_of_end(was_ready);
-        crate::spawn_blocking(read).await.ok()?
+        howdah_os::spawn_blocking(read).await.ok()?
     }
 
     /// The evidence that the data is damaged. No server may be running.

@@ -143,7 +143,7 @@ impl DataDirectory {
     /// Replaces the identity file, and flushes it to disk.
     pub async fn save_identity(&self, identity: Identity) -> Result<(), RequestError> {
         let (data_dir, raft_dir) = (self.context.data_dir(), self.context.config.raft_dir.clone());
-        crate::spawn_blocking(move || save_identity(&identity, &data_dir, &raft_dir)).await?
+        howdah_os::spawn_blocking(move || save_identity(&identity, &data_dir, &raft_dir)).await?
     }
 
     /// If not, a server that uses the data belongs to someone else. The data of a new cluster can have the files of an
@@ -181,7 +181,7 @@ impl DataDirectory {
             WalScan::of(&data_dir, &control, &history, end.timeline)
                 .last_commit(end.lsn, SEGMENTS, major)
         };
-        Ok(crate::spawn_blocking(search).await?.map(|micros| WallTime(micros / 1000)))
+        Ok(howdah_os::spawn_blocking(search).await?.map(|micros| WallTime(micros / 1000)))
     }
 
     /// The end of the valid WAL on disk, and the ancestors of its timeline. The search follows the
@@ -250,7 +250,7 @@ impl DataDirectory {
             (from.timeline, history::read_history(&data_dir, from.timeline).unwrap_or_default())
         };
         let scan_history = full.clone();
-        let end = crate::spawn_blocking(move || {
+        let end = howdah_os::spawn_blocking(move || {
             let scan = WalScan::of(&data_dir, &control, &scan_history, newest);
             let find = || scan.disk_end_after(from, replayed.unwrap_or_default());
             let found = find();
@@ -276,7 +276,7 @@ impl DataDirectory {
     ) -> Result<(), RequestError> {
         let data_dir = self.context.data_dir();
         let reserve = move || history::put_comment_history(&data_dir, from, reserved);
-        Ok(crate::spawn_blocking(reserve).await??)
+        Ok(howdah_os::spawn_blocking(reserve).await??)
     }
 
     /// Size of a WAL segment in bytes; `None` if the control file cannot be read.

@@ -113,7 +113,7 @@ impl Configuration {
             let tls = kept.as_ref().or(context.config.tls.as_ref());
             Trial { judge, data_dir: &context.config.data_dir, tls }.refused_changes(&old, &new)
         };
-        crate::spawn_blocking(trial).await.unwrap_or_default()
+        howdah_os::spawn_blocking(trial).await.unwrap_or_default()
     }
 
     fn report_fallback(&self) {

@@ -86,14 +86,14 @@ impl LocalPostgres {
         // An error has interrupted the replacement of the data. The copy has its id already.
         if !running && swap::has_plan(&data_dir)? {
             let data_dir = data_dir.clone();
-            crate::spawn_blocking(move || swap::finish(&data_dir)).await??;
+            howdah_os::spawn_blocking(move || swap::finish(&data_dir)).await??;
         }
         if !running && Marker::Restoring.is_set(&data_dir)? {
             if self.server.server_runs().await? {
                 return Ok(DataView::InUse);
             }
             let data_dir = data_dir.clone();
-            crate::spawn_blocking(move || {
+            howdah_os::spawn_blocking(move || {
                 crate::data::restored::discard_unfinished(&data_dir, true)
             })
             .await??;
@@ -180,7 +180,7 @@ impl LocalPostgres {
             disk_end.filter(|_| control.state == ClusterControlState::ShutDown).map(|end| end.lsn);
         let (data_dir, major) = (self.data_dir(), self.context.install().major);
         let find = move || layout::missing_tablespace(&data_dir, major);
-        let missing = crate::spawn_blocking(find).await??;
+        let missing = howdah_os::spawn_blocking(find).await??;
         Ok(ClusterData {
             system_identifier: control.system_identifier,
             disk_end,

@@ -107,7 +107,7 @@ impl LogCopy {
     pub async fn copy_log(self: Arc<Self>) {
         loop {
             let copy = self.clone();
-            let has_copied = crate::spawn_blocking(move || copy.copy_next_lines()).await;
+            let has_copied = howdah_os::spawn_blocking(move || copy.copy_next_lines()).await;
             tokio::time::sleep(if has_copied.unwrap_or(false) { BUSY_PAUSE } else { IDLE_PAUSE })
                 .await;
         }
@@ -116,7 +116,7 @@ impl LogCopy {
     /// Copies the last lines before the agent ends, unless their volume hangs.
     pub async fn copy_log_lines(self: &Arc<Self>) {
         let copy = self.clone();
-        let copying = crate::spawn_blocking(move || copy.copy_next_lines());
+        let copying = howdah_os::spawn_blocking(move || copy.copy_next_lines());
         let _ = tokio::time::timeout(IDLE_PAUSE, copying).await;
     }
 

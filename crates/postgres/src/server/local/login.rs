@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Problem};
-use howdah_guard::clock::boot_now;
+use howdah_os::clock::boot_now;
 use tokio::sync::Notify;
 
 use super::{Context, lock};

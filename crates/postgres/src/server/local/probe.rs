@@ -13,7 +13,7 @@ use howdah_core::member::view::Replay;
 use howdah_core::status::WalClock;
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem, Timeline};
-use howdah_guard::clock::boot_now;
+use howdah_os::clock::boot_now;
 use tokio::sync::Notify;
 
 use super::write_evidence::confirmed;

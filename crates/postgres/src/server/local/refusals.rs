@@ -216,7 +216,7 @@ impl Configuration {
             left_out.extend(judge.missing_preloaded(&all, &data_dir));
             (Some(parameters), left_out)
         };
-        let judged = crate::spawn_blocking(judge).await?;
+        let judged = howdah_os::spawn_blocking(judge).await?;
         let refused = &mut *lock(&self.refused);
         (refused.judged, refused.parameters) = judged;
         Ok(())

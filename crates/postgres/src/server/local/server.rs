@@ -72,7 +72,7 @@ impl Server {
             return result;
         }
         match self.guard_status().await.ok().and_then(|status| status.armed) {
-            Some(armed) if arming.must_cut(armed.deadline, howdah_guard::clock::boot_now()) => {
+            Some(armed) if arming.must_cut(armed.deadline, howdah_os::clock::boot_now()) => {
                 arm(true).await
             }
             // An earlier attempt has set the first deadline already. The guard keeps that one.
@@ -134,7 +134,7 @@ impl Server {
     pub async fn kill_server_in_data_dir(&self) -> Result<usize, RequestError> {
         let data_dir = self.context.data_dir();
         let kill = move || howdah_guard::orphans::kill_postgres_of(&data_dir);
-        Ok(crate::spawn_blocking(kill).await??)
+        Ok(howdah_os::spawn_blocking(kill).await??)
     }
 
     /// Keeps the guard from killing a server that is busy with its shutdown. A guard before version 0.5.0 refuses this.
@@ -193,7 +193,7 @@ impl Server {
         match self.guard(Request::Processes, GUARD_LIMIT).await? {
             Reply::Processes(list) => {
                 // Reading a title can wait for the process.
-                let titles = crate::spawn_blocking(move || {
+                let titles = howdah_os::spawn_blocking(move || {
                     let titled = |process: ProcessInfo| Proc {
                         pid: process.pid,
                         ppid: process.ppid,
@@ -258,7 +258,7 @@ impl Server {
     pub async fn server_runs(&self) -> Result<bool, RequestError> {
         let data_dir = self.context.data_dir();
         let find = move || howdah_guard::orphans::is_running(&data_dir);
-        Ok(crate::spawn_blocking(find).await??)
+        Ok(howdah_os::spawn_blocking(find).await??)
     }
 }
 

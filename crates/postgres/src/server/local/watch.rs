@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_core::member::host::{Event, Probe, ProbeResult, ServerStatus};
-use howdah_guard::clock::next_tick;
+use howdah_os::clock::next_tick;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use tokio::time::Instant;
@@ -74,7 +74,7 @@ impl Probes {
                     self.server.guard_status().await.ok().and_then(|status| status.postmaster);
             }
             if let Some(postmaster) = &running {
-                let started_at = howdah_guard::clock::boot_now();
+                let started_at = howdah_os::clock::boot_now();
                 let result =
                     match self.probe_with_kept_session(postmaster.pid, &mut kept, limit).await {
                         Ok(seen) => ProbeResult::Answer(Box::new(seen)),

@@ -42,7 +42,7 @@ impl Probes {
         if server.authority.is_none() {
             let is_standby = move || signals::has_standby_signal(&data_dir);
             // The guard is asked again, because it may have promoted the server in the meantime.
-            if crate::spawn_blocking(is_standby).await??
+            if howdah_os::spawn_blocking(is_standby).await??
                 || self.server.guard_status().await?.postmaster != Some(server)
             {
                 return Ok(None);

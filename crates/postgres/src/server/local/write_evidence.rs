@@ -8,7 +8,7 @@ use howdah_core::cluster::journal::OutageCause;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::status::LocalEvidence;
 use howdah_core::{BootInstant, Lsn, MemberName, WallTime};
-use howdah_guard::clock::boot_now;
+use howdah_os::clock::boot_now;
 
 use super::lock;
 use crate::server::session::{Probe, Session};

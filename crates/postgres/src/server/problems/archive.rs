@@ -33,7 +33,7 @@ WHERE current_setting('archive_mode') = 'always' OR current_setting('archive_mod
 /// The status files of the WAL that is not archived, oldest first.
 async fn waiting_files(postgres: &LocalPostgres) -> Result<Vec<PathBuf>, RequestError> {
     let listed = postgres.data_dir().join("pg_wal/archive_status");
-    let mut waiting = crate::spawn_blocking(move || entries(&listed)).await??;
+    let mut waiting = howdah_os::spawn_blocking(move || entries(&listed)).await??;
     waiting.retain(|path| path.extension().is_some_and(|extension| extension == "ready"));
     waiting.sort();
     Ok(waiting)

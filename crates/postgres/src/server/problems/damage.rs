@@ -23,7 +23,7 @@ pub(crate) async fn report(postgres: &LocalPostgres, has_new_failure: bool) {
         (has_new_failure || marker.exists())
             .then(|| Problem::ChecksumFailures { marker: marker.display().to_string() })
     };
-    if let Ok(problem) = crate::spawn_blocking(check).await {
+    if let Ok(problem) = howdah_os::spawn_blocking(check).await {
         let problems = &postgres.context.problems;
         let of_backups =
             [Detector::DamagedPages, Detector::SecondStore(Box::new(Detector::DamagedPages))];

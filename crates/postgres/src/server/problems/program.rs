@@ -24,7 +24,7 @@ impl Program {
         let file = tokio::fs::metadata(postgres.install().postgres()).await.ok()?;
         let (file, dir) = ((file.ino(), file.ctime()), postgres.install().bin_dir.clone());
         if self.0.is_none_or(|(known, _)| known != file) {
-            let install = crate::spawn_blocking(move || Install::at(&dir)).await.ok()?.ok()?;
+            let install = howdah_os::spawn_blocking(move || Install::at(&dir)).await.ok()?.ok()?;
             let version = install.version.split_whitespace().find_map(postgres_version_number);
             self.0 = Some((file, version));
         }

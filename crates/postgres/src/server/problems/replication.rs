@@ -51,7 +51,7 @@ pub(super) async fn check_stream(
         let cause = before.and_then(|before| before.later_messages(&data_dir).cause_of_no_stream());
         (LogEnd::now(&data_dir), cause)
     };
-    let Ok((end, cause)) = crate::spawn_blocking(read).await else { return };
+    let Ok((end, cause)) = howdah_os::spawn_blocking(read).await else { return };
     *since = Some(end);
     let Some(cause) = cause else { return postgres.diagnosis.set_dead_end(None) };
     let follows_source = postgres.state().standby_leader() == Some(&postgres.context.config.name);
@@ -149,7 +149,7 @@ pub(crate) async fn oldest_wal(
     data_dir: std::path::PathBuf,
 ) -> Option<Lsn> {
     let (segment_size, dir) = (data.segment_size().await?, data_dir.join("pg_wal"));
-    let oldest = crate::spawn_blocking(move || {
+    let oldest = howdah_os::spawn_blocking(move || {
         let names = std::fs::read_dir(dir).ok()?.filter_map(Result::ok);
         complete_from(names.filter_map(|entry| entry.file_name().into_string().ok()), segment_size)
     });

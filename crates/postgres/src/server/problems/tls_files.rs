@@ -61,7 +61,7 @@ impl TlsWatch {
         let now = if all.is_empty() {
             Stamps::new()
         } else {
-            crate::spawn_blocking(move || stamps(&all)).await?
+            howdah_os::spawn_blocking(move || stamps(&all)).await?
         };
         // A program that renews a certificate replaces one file after the other.
         if std::mem::replace(&mut self.seen, now) != self.seen {
@@ -96,7 +96,7 @@ impl TlsWatch {
                     (postgres.context.config.listen.clone(), postgres.context.config.port);
                 let asking =
                     move || presented(&listen, port).map(|it| (difference(&it, &path), it));
-                let answer = crate::spawn_blocking(asking).await?;
+                let answer = howdah_os::spawn_blocking(asking).await?;
                 let (cause, presented) =
                     answer.map_err(|why| RequestError::Unknown(why.to_string()))?;
                 self.presented.insert((postmaster, presented, cause))

@@ -39,7 +39,7 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
             .is_some_and(|record| record.holder == postgres.context.config.name)
         {
             let (data_dir, major) = (postgres.data_dir(), postgres.install().major);
-            let scanning = crate::spawn_blocking(move || scan(&data_dir, major, &dirs));
+            let scanning = howdah_os::spawn_blocking(move || scan(&data_dir, major, &dirs));
             dirs = scanning.await.unwrap_or_default();
             let files = by_database(&dirs);
             if queried

@@ -39,7 +39,7 @@ pub(super) async fn check(postgres: &LocalPostgres) {
         let major = crate::install::data_major(&data).unwrap_or(major);
         (VolumeProblems::find(&data, &raft), missing_tablespace(&data, major))
     };
-    if let Ok((found, missing)) = crate::spawn_blocking(find).await {
+    if let Ok((found, missing)) = howdah_os::spawn_blocking(find).await {
         if let Ok(location) = missing {
             let problem = location.map(|it| Problem::MissingTablespace(it.display().to_string()));
             postgres.context.problems.set(Detector::MissingTablespace, problem);
@@ -76,7 +76,7 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
     for (volume, dir) in dirs {
         let path = dir.display().to_string();
         // Errors have checks of their own.
-        let mut write = crate::spawn_blocking(move || touch(&dir));
+        let mut write = howdah_os::spawn_blocking(move || touch(&dir));
         if tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
             let problem = Problem::Volume { volume, path, state: VolumeState::Stalled };
             postgres.context.problems.set(Detector::Stalled, Some(problem));

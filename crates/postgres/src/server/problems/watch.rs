@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_guard::clock::next_tick;
+use howdah_os::clock::next_tick;
 use tokio::time::{sleep_until, timeout_at};
 
-use super::archive::ArchiveWatch;
+use super::archive::{self, ArchiveWatch};
 use super::program::Program;
 use super::settings::Settings;
 use super::tls_files::TlsWatch;
-use super::{Detector, archive, databases, replication, server, unlogged, volumes, writes};
+use super::{Detector, databases, replication, server, unlogged, volumes, writes};
 use crate::data::datadir::Marker;
 use crate::server::clients::{self, ClientWatch};
 use crate::server::local::{LocalPostgres, RequestError};

@@ -33,7 +33,7 @@ pub(super) async fn read(
         {
             // The agent has only one thread for its tasks.
             let check = move || is_stored_as(&wanted, &stored).then_some(wanted);
-            password = crate::spawn_blocking(check).await.ok().flatten();
+            password = howdah_os::spawn_blocking(check).await.ok().flatten();
         }
         let role = Role {
             attributes: flags.filter(|(_, is_on)| *is_on).map(|(it, _)| it.0.to_owned()).collect(),

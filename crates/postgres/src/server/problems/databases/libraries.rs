@@ -54,7 +54,7 @@ impl Libraries {
         function: i64,
     ) -> Result<(), Failure> {
         let (shown, path) = (file.display(), file.to_owned());
-        let looking = crate::spawn_blocking(move || (is_truncated(&path), stamps([&path])));
+        let looking = howdah_os::spawn_blocking(move || (is_truncated(&path), stamps([&path])));
         let (is_truncated, stamps) =
             looking.await.map_err(|why| Failure::Unknown(why.to_string()))?;
         if is_truncated {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use howdah_core::Problem;
 use howdah_core::cluster::Unfit;
 use howdah_core::text::{Diagnostic, clip, plain};
-use howdah_guard::clock::next_tick;
+use howdah_os::clock::next_tick;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Detector;

@@ -121,6 +121,11 @@ impl Lookup {
     }
 }
 
+/// A port for both families of addresses shows those of IPv4 in the form of IPv6.
+pub fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicU32, Ordering};

@@ -92,7 +92,7 @@ fn measure_suspended() -> (u64, u64) {
 }
 
 /// CLOCK_BOOTTIME, for messages of version 1 of the guard's protocol.
-pub(crate) fn boottime_now() -> BootInstant {
+pub fn boottime_now() -> BootInstant {
     BootInstant(nanos(ClockId::CLOCK_BOOTTIME))
 }
 

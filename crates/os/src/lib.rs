@@ -1,0 +1,9 @@
+//! What Howdah needs of the operating system: clocks, durable files, volumes, processes, addresses and threads.
+//!
+//! The guard has one thread and no runtime. It must not use [`lookup`] or [`spawn_blocking`], which need one.
+
+mod blocking;
+pub mod clock;
+pub mod lookup;
+
+pub use blocking::spawn_blocking;
