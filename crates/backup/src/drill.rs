@@ -51,9 +51,9 @@ pub async fn run(
 }
 
 async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Result<()> {
-    let server = Tool::new(site.install, "postgres").arg("-D").arg(dir).arg("--fsync=off");
+    let server = site.install.tool("postgres").arg("-D").arg(dir).arg("--fsync=off");
     let client = |name: &str| {
-        let tool = Tool::new(site.install, name).in_dir(dir).env("PGHOST", SOCKETS);
+        let tool = site.install.tool(name).in_dir(dir).env("PGHOST", SOCKETS);
         let options = session::options_for_program(site.install.major);
         tool.env("PGPORT", private::PORT.to_string())
             .env("PGUSER", superuser)

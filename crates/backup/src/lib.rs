@@ -16,7 +16,7 @@ pub mod scripts;
 pub mod wal;
 pub mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 pub use contents::{Contents, Scope};
@@ -187,15 +187,6 @@ pub fn create_dir(path: &Path) -> Result<()> {
 pub async fn remove_dir(path: &Path) -> Result<()> {
     let path = path.to_owned();
     Ok(howdah_os::spawn_blocking(move || howdah_postgres::files::remove_tree(&path)).await??)
-}
-
-/// The space that this user has on the volumes of these directories, which do not have to exist.
-pub fn free_bytes<'a>(dirs: impl IntoIterator<Item = &'a Path>) -> u64 {
-    let volume = |dir: &Path| {
-        let stat = dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok())?;
-        Some((stat.filesystem_id(), stat.blocks_available().saturating_mul(stat.fragment_size())))
-    };
-    dirs.into_iter().filter_map(volume).collect::<BTreeMap<_, _>>().values().sum()
 }
 
 /// A time in microseconds since 1970.

@@ -10,11 +10,11 @@ use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::backup::BackupConflict;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_core::{Position, Timeline};
+use howdah_os::volume::free_bytes;
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::install::Install;
 use howdah_postgres::layout::entries;
 use howdah_postgres::settings::quote;
-use howdah_postgres::tool::Tool;
 use jiff::Timestamp;
 
 use crate::choice::{Offer, Opened, Planner};
@@ -25,7 +25,7 @@ use crate::plan::{Plan, Request};
 use crate::progress::Meter;
 use crate::recovery::{Room, Site, Until, wal_sizes};
 use crate::worker::store;
-use crate::{BackupError, Engine, Result, Scope, create_dir, free_bytes};
+use crate::{BackupError, Engine, Result, Scope, create_dir};
 
 pub const PORT: u16 = 5432;
 /// The path of a socket has at most 107 bytes.
@@ -199,9 +199,9 @@ impl<'a> PrivateRestore<'a> {
         };
         let last_commit = restore(&site, plan, (root, root)).await?;
         let (dir, log) = (data_dir(root), root.join("postgresql.log"));
-        Tool::new(&self.install, "initdb").arg("--sync-only").arg(&dir).run(|_| ()).await?;
+        self.install.tool("initdb").arg("--sync-only").arg(&dir).run(|_| ()).await?;
         // pg_ctl passes its paths to a shell, so they are relative.
-        let start = Tool::new(&self.install, "pg_ctl").in_dir(root).arg("start").arg("--silent");
+        let start = self.install.tool("pg_ctl").in_dir(root).arg("start").arg("--silent");
         let start = start.arg("--timeout=600").env("PGDATA", "data").arg("--log=postgresql.log");
         if start.status().await.is_ok_and(|status| status.success()) {
             return Ok(last_commit);

@@ -4,9 +4,10 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use howdah_os::volume::free_bytes;
 use howdah_postgres::files::{self, IoContext as _};
 
-use crate::{Result, free_bytes, work_dir};
+use crate::{Result, work_dir};
 
 /// A promotion copies one segment, and begins another one.
 const SEGMENTS: u64 = 4;

@@ -451,7 +451,8 @@ fn can_enter(dir: &Path, user: &User) -> bool {
 
 /// Returns the major version that `--version` prints.
 fn major_of(program: &Path, user: &User) -> Result<u32, String> {
-    let output = judge::command(program, user).arg("--version").output();
+    let output =
+        howdah_postgres::tool::Tool::at(program.to_owned()).as_user(user).arg("--version").output();
     let output = output.map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let version =

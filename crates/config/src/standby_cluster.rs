@@ -138,7 +138,7 @@ impl Config {
             let finding = |what: String, remedy: &str| {
                 self.finding(&format!("{PATH}.host"), what, remedy.to_owned())
             };
-            match source::ask_as(&pg.bin_dir, &user, (&server, role.password.as_ref()?.reveal())) {
+            match source::ask_as(&pg.bin_dir, &user, &server, role.password.as_ref()?.reveal()) {
                 Ok(Ok(found)) => pg.programs.find_as(found.major, &user).err().map(|why| {
                     finding(
                         format!("{host} runs PostgreSQL {}: {why}", found.major),

@@ -13,7 +13,6 @@ use howdah_core::{ClusterState, MemberName, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::node::NodeCore;
-use crate::store::replace_file;
 use crate::{Options, address};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -69,7 +68,9 @@ pub(crate) async fn keep(core: Arc<NodeCore>) {
         let wanted = Memory::of(&state, &context.options.member, NodeId(context.me));
         if wanted.is_some() && wanted != written {
             let (path, memory) = (file.clone(), wanted.clone());
-            let write = move || replace_file(&path, &serde_json::to_vec_pretty(&memory)?);
+            let write = move || {
+                howdah_os::files::replace(&path, &serde_json::to_vec_pretty(&memory)?, 0o600)
+            };
             if let Err(why) =
                 tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()))
             {

@@ -15,6 +15,7 @@ use howdah_core::cluster::recovery::NewGroup;
 use howdah_core::cluster::succession::LastEntry;
 use howdah_core::options::raft::ADOPT;
 use howdah_core::{ClusterId, ClusterState, MemberName, NodeId, WallTime};
+use howdah_os::files::sync_dir;
 use howdah_rpc::channel::refused_certificate;
 use openraft::{EntryPayload, RaftLogReader};
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ use tonic::Code;
 
 use crate::context::{Fatal, NodeContext};
 use crate::node::NodeCore;
-use crate::store::{Applied, LogReader, Opened, Start, Successor, sync_dir};
+use crate::store::{Applied, LogReader, Opened, Start, Successor};
 use crate::{Options, address, greeting};
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);

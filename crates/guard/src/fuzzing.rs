@@ -8,10 +8,10 @@ use howdah_core::options::vip::Vip;
 use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 
+use crate::cgroup;
 use crate::run::link;
 use crate::vip::netlink;
 use crate::wire::Request;
-use crate::{cgroup, procfs};
 
 /// The id of a request, and the request or the reason why it is invalid. An error means that the
 /// connection can no longer be used.
@@ -45,11 +45,6 @@ pub fn address_datagram(number: u32, address: IpAddr) -> Vec<u8> {
     let mut bytes = vec![0; message.buffer_len()];
     message.serialize(&mut bytes);
     bytes
-}
-
-/// The parent of a process and whether it is a zombie, from `/proc/PID/stat`.
-pub fn stat(bytes: &[u8]) -> Option<(i32, bool)> {
-    procfs::parse_stat(bytes).map(|process| (process.ppid, process.zombie))
 }
 
 /// The directory of the process's own control group, from `mountinfo` and `cgroup` in `/proc/self`.

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, Metadata};
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
+
+use howdah_os::process::Stat;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Process {
@@ -82,19 +83,7 @@ pub fn children(pid: i32) -> Vec<i32> {
 
 /// `None` if the process does not exist.
 pub(crate) fn process(pid: i32) -> Option<Process> {
-    // The name, the state and the parent fit, and the kernel returns them in one call.
-    let mut start = [0; 256];
-    let length = fs::File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut start).ok()?;
-    parse_stat(start.get(..length)?)
-}
-
-/// Parses `/proc/PID/stat`. The program's name in it can contain any characters.
-pub(crate) fn parse_stat(stat: &[u8]) -> Option<Process> {
-    let end = stat.iter().rposition(|byte| *byte == b')')?;
-    let rest = std::str::from_utf8(stat.get(end + 1..)?).ok()?;
-    let mut fields = rest.split_ascii_whitespace();
-    let zombie = matches!(fields.next()?, "Z" | "X");
-    Some(Process { ppid: fields.next()?.parse().ok()?, zombie })
+    Stat::of(pid).map(|stat| Process { ppid: stat.parent, zombie: stat.is_zombie() })
 }
 
 /// The command line, where PostgreSQL's child processes put their title; empty if the process has ended. Reading it can
@@ -130,16 +119,6 @@ mod tests {
         let mut calls = 0;
         let scan = Scan::take_with(|| calls += 1).unwrap();
         assert!(calls * ENTRIES_AT_ONCE >= scan.processes.len());
-    }
-
-    #[test]
-    fn program_name_cannot_fake_the_parent() {
-        let parsed = parse_stat(b"12 (a) R 1 (b) S 77 12 12 0 -1");
-        assert_eq!(parsed, Some(Process { ppid: 77, zombie: false }));
-        assert_eq!(parse_stat(b"12 (x) Z 5 1"), Some(Process { ppid: 5, zombie: true }));
-        for bad in [&b""[..], b"12 (x", b"12 (x)", b"12 (x) S", b"12 (x) S y", b"12 (x) S \xff"] {
-            assert_eq!(parse_stat(bad), None);
-        }
     }
 
     #[test]

@@ -23,14 +23,14 @@ pub(crate) fn put_standby(data_dir: &Path) -> io::Result<()> {
         let _ = file.set_permissions(fs::Permissions::from_mode(0o640));
     }
     file.sync_all()?;
-    sync_directory(data_dir)
+    howdah_os::files::sync_dir(data_dir)
 }
 
 /// Removes `standby.signal`, if it exists.
 pub(crate) fn remove_standby(data_dir: &Path) -> io::Result<()> {
     match fs::remove_file(standby(data_dir)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => sync_directory(data_dir),
+        _ => howdah_os::files::sync_dir(data_dir),
     }
 }
 
@@ -57,10 +57,6 @@ fn create(path: &Path) -> io::Result<File> {
         .mode(0o600)
         .custom_flags(libc::O_NOFOLLOW)
         .open(path)
-}
-
-fn sync_directory(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 #[cfg(test)]

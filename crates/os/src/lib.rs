@@ -4,6 +4,9 @@
 
 mod blocking;
 pub mod clock;
+pub mod files;
 pub mod lookup;
+pub mod process;
+pub mod volume;
 
 pub use blocking::spawn_blocking;

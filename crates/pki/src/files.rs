@@ -2,10 +2,12 @@
 //!
 //! Files are replaced atomically. Other users can never read a key file, not even while it is written.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+
+use howdah_os::files as os;
 
 use crate::text::{self, EncodingError};
 use crate::{Container, pem};
@@ -138,31 +140,13 @@ pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
 }
 
 pub(crate) fn write_bytes(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
-    let new = path.with_extension(format!("new.{}", std::process::id()));
-    let written = write_synced(&new, bytes, mode).and_then(|_| fs::rename(&new, path));
-    written.map_err(|why| {
-        let _ = fs::remove_file(&new);
-        io("write", path)(why)
-    })?;
-    sync_parent(path)
+    os::replace_shared(path, bytes, mode).map_err(io("write", path))
 }
 
 /// Syncs the directory of a file, so that a created or renamed file survives a power failure.
 pub(crate) fn sync_parent(path: &Path) -> Result<(), FileError> {
-    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    File::open(parent).and_then(|dir| dir.sync_all()).map_err(io("sync", parent))
-}
-
-/// Removes the file, and writes and syncs a new one. The file is incomplete until this function returns.
-pub(crate) fn write_synced(path: &Path, bytes: &[u8], mode: u32) -> io::Result<File> {
-    let _ = fs::remove_file(path);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
-    // The umask may have removed bits.
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    Ok(file)
+    let parent = os::parent(path);
+    os::sync_dir(parent).map_err(io("sync", parent))
 }
 
 /// The inode and the time of the last change of each file, which show whether it was changed.

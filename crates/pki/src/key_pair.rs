@@ -78,7 +78,7 @@ fn run_step(step: Step, paths: &Paths, new: &Issued) -> Result<(), FileError> {
 fn write_next(path: &Path, text: &str, secret: bool) -> Result<(), FileError> {
     let new = next(path);
     let written = || -> io::Result<()> {
-        let file = files::write_synced(&new, text.as_bytes(), 0o600)?;
+        let file = howdah_os::files::create_synced(&new, text.as_bytes(), 0o600)?;
         let old = fs::metadata(path).ok();
         let old = old.filter(|old| fchown(&file, Some(old.uid()), Some(old.gid())).is_ok());
         let mode = match old {

@@ -5,11 +5,13 @@
 //! `.tmp` file beside it that the next write replaces. A failed fsync is never retried; the caller
 //! gets the error.
 
-use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::fs::{self, OpenOptions};
+use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+
+use howdah_os::files as os;
+pub use howdah_os::files::beside;
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {source}", path.display())]
@@ -31,27 +33,14 @@ impl<T> IoContext<T> for io::Result<T> {
     }
 }
 
-/// The path with `suffix` appended: `/pg/main` and `.old` give `/pg/main.old`. It has the same
-/// parent, so it is never inside the directory, and on the same file system unless the directory is
-/// a mount point.
-pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
-    // Rebuilding the path from its components removes a trailing slash.
-    let mut name: OsString = path.components().collect::<PathBuf>().into_os_string();
-    name.push(suffix);
-    PathBuf::from(name)
-}
-
 /// Syncs the entries of a directory.
 pub fn sync_dir(dir: &Path) -> Result<(), FileError> {
-    File::open(dir).and_then(|d| d.sync_all()).context("fsync directory", dir)
+    os::sync_dir(dir).context("fsync directory", dir)
 }
 
 /// Syncs the directory entry of `path`.
 pub fn sync_parent(path: &Path) -> Result<(), FileError> {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => sync_dir(parent),
-        _ => sync_dir(Path::new(".")),
-    }
+    sync_dir(os::parent(path))
 }
 
 /// Whether this is a data directory from `initdb --allow-group-access`, which a backup program of the group reads.
@@ -61,32 +50,20 @@ pub(crate) fn allows_group(dir: &Path) -> bool {
 }
 
 /// In such a directory, Howdah's files get the mode of PostgreSQL's.
-fn share_with_group(file: &File, path: &Path, mode: u32) -> io::Result<()> {
-    if path.ancestors().skip(1).take(3).any(allows_group) {
-        file.set_permissions(fs::Permissions::from_mode(mode | 0o040))?;
-    }
-    Ok(())
+fn mode_for(path: &Path, mode: u32) -> u32 {
+    if path.ancestors().skip(1).take(3).any(allows_group) { mode | 0o040 } else { mode }
 }
 
 /// Replaces the contents of a file atomically and durably. `mode` sets the file's permissions.
 pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError> {
-    fs::rename(stage(path, content, mode)?, path).context("rename to", path)?;
-    sync_parent(path)
+    os::replace(path, content, mode_for(path, mode)).context("write", path)
 }
 
 /// Writes and syncs the temporary file that is to replace `path`.
 fn stage(path: &Path, content: &[u8], mode: u32) -> Result<PathBuf, FileError> {
-    let tmp = beside(path, ".tmp");
-    // The permissions of a leftover temporary file could expose a secret.
-    remove_if_there(&tmp)?;
-    let write = || -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&tmp)?;
-        share_with_group(&file, path, mode)?;
-        file.write_all(content)?;
-        file.sync_all()
-    };
-    write().context("write", &tmp)?;
-    Ok(tmp)
+    let staged = beside(path, ".tmp");
+    os::create_synced(&staged, content, mode_for(path, mode)).context("write", &staged)?;
+    Ok(staged)
 }
 
 /// Replaces the contents of a file without a sync. After a power failure, they can be old, new or a mixture.
@@ -94,7 +71,10 @@ pub fn overwrite(path: &Path, content: &[u8], mode: u32) -> Result<(), FileError
     let write = || -> io::Result<()> {
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(mode).open(path)?;
-        share_with_group(&file, path, mode)?;
+        let shared = mode_for(path, mode);
+        if shared != mode {
+            file.set_permissions(fs::Permissions::from_mode(shared))?;
+        }
         file.write_all_at(content, 0)?;
         file.set_len(content.len() as u64)
     };
@@ -190,13 +170,6 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-
-    #[test]
-    fn sibling_path_is_never_inside_the_directory() {
-        for dir in ["/pg/main", "/pg/main/", "/pg/main//"] {
-            assert_eq!(beside(Path::new(dir), ".old"), Path::new("/pg/main.old"));
-        }
-    }
 
     #[test]
     fn permissions_of_a_leftover_temporary_file_are_not_used() {

@@ -1,11 +1,10 @@
 //! Finds the PostgreSQL programs that match a data directory.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use nix::unistd::User;
 
-use crate::conf::judge;
+use crate::tool::Tool;
 use crate::versions;
 
 /// Where packages install the programs: the major version is between the two parts of the path.
@@ -72,7 +71,9 @@ impl Search {
 
     /// For a process that may run as root: the programs run as PostgreSQL's user.
     pub fn find_as(&self, major: u32, user: &User) -> Result<Install, InstallError> {
-        self.find_with(major, |dir| Install::examine(dir, |program| judge::command(program, user)))
+        self.find_with(major, |dir| {
+            Install::examine(dir, |program| Tool::at(program).as_user(user))
+        })
     }
 
     fn find_with(
@@ -138,13 +139,13 @@ impl Install {
     }
 
     pub fn at(bin_dir: &Path) -> Result<Self, InstallError> {
-        Self::examine(bin_dir, |program| Command::new(program))
+        Self::examine(bin_dir, Tool::at)
     }
 
-    fn examine(bin_dir: &Path, command: impl Fn(&Path) -> Command) -> Result<Self, InstallError> {
+    fn examine(bin_dir: &Path, tool: impl Fn(PathBuf) -> Tool) -> Result<Self, InstallError> {
         let program = bin_dir.join("postgres");
         let broken = |why: String| InstallError::Broken { program: program.clone(), why };
-        let output = command(&program).arg("--version").env("LC_ALL", "C").output();
+        let output = tool(program.clone()).arg("--version").output();
         let output = output.map_err(|e| broken(e.to_string()))?;
         let version = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         let major = versions::major_of(&version)
@@ -152,10 +153,15 @@ impl Install {
         if !versions::supported(major) {
             return Err(InstallError::Unsupported { bin_dir: bin_dir.to_owned(), major });
         }
-        let described = command(&program).arg("--describe-config").env("LC_ALL", "C").output();
+        let described = tool(program.clone()).arg("--describe-config").output();
         let described = described.map_err(|e| broken(e.to_string()))?;
         let has_tls = has_tls(&String::from_utf8_lossy(&described.stdout));
         Ok(Self { bin_dir: bin_dir.to_owned(), major, version, has_tls })
+    }
+
+    /// A call of one of these programs.
+    pub fn tool(&self, name: &str) -> Tool {
+        Tool::at(self.bin_dir.join(name))
     }
 
     pub fn postgres(&self) -> PathBuf {
@@ -221,7 +227,7 @@ mod tests {
         use std::os::unix::fs::PermissionsExt as _;
         let bin = fake("postgres (PostgreSQL) 16.4, run by '$(id -u)'");
         std::fs::set_permissions(bin.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let user = judge::server_user("postgres").unwrap();
+        let user = crate::conf::judge::server_user("postgres").unwrap();
         let found = Search::Only(bin.path().to_owned()).find_as(16, &user).unwrap();
         assert!(found.version.ends_with(&format!("run by {}", user.uid)), "{found:?}");
     }

@@ -1,23 +1,23 @@
-//! Runs PostgreSQL's helper programs as child processes.
+//! Runs PostgreSQL's programs, pgBackRest and the user's scripts as child processes.
 //!
 //! Dropping the future ends the program, so a caller can set a time limit. Variables for libpq are
 //! removed from the environment: a user's settings for psql must not make a copy use another
 //! server. Messages are in English, because they are parsed.
 
+mod blocking;
 pub(crate) mod stall;
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, Uid, User};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
-
-use crate::install::Install;
 
 type OnLine<'a> = &'a mut (dyn FnMut(&str) + Send);
 
@@ -67,6 +67,7 @@ pub struct Tool {
     args: Vec<OsString>,
     envs: Vec<(&'static str, OsString)>,
     dir: Option<PathBuf>,
+    user: Option<User>,
     keeps_environment: bool,
     is_urgent: bool,
     stall_limit: Option<stall::Limit>,
@@ -91,21 +92,23 @@ impl Drop for Group {
 }
 
 impl Tool {
-    /// A call of the program `name` of this installation.
-    pub fn new(install: &Install, name: &str) -> Self {
-        Self::at(install.bin_dir.join(name))
-    }
-
     pub fn at(program: PathBuf) -> Self {
         Self {
             program,
             args: Vec::new(),
             envs: vec![("LC_ALL", "C".into())],
             dir: None,
+            user: None,
             keeps_environment: false,
             is_urgent: false,
             stall_limit: None,
         }
+    }
+
+    /// If this process is root, runs the program as PostgreSQL's user. Root must not run a program that this user may have
+    /// replaced.
+    pub fn as_user(self, user: &User) -> Self {
+        Self { user: Some(user.clone()), ..self }
     }
 
     /// Keeps the locale and the variables that begin with `PG`, which a user's command may need.
@@ -144,6 +147,10 @@ impl Tool {
     pub fn arg(mut self, arg: impl AsRef<OsStr>) -> Self {
         self.args.push(arg.as_ref().to_owned());
         self
+    }
+
+    pub fn args(self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
+        args.into_iter().fold(self, Self::arg)
     }
 
     /// Adds `--name=path`.
@@ -188,10 +195,21 @@ impl Tool {
     }
 
     fn command(self) -> Command {
-        let Self { program, args, envs, dir, keeps_environment, is_urgent, .. } = self;
-        let mut command = Command::new(&program);
+        let mut command = Command::from(self.blocking_command());
+        command.kill_on_drop(true).process_group(0);
+        command
+    }
+
+    fn blocking_command(self) -> std::process::Command {
+        let Self { program, args, envs, dir, user, keeps_environment, is_urgent, .. } = self;
+        let mut command = std::process::Command::new(&program);
+        if let Some(user) = user
+            && Uid::effective().is_root()
+        {
+            command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).current_dir("/");
+        }
         if !is_urgent {
-            howdah_guard::priority::lower(command.as_std_mut());
+            howdah_guard::priority::lower(&mut command);
         }
         for (name, _) in std::env::vars_os() {
             let is_password = |n: &str| {
@@ -204,7 +222,7 @@ impl Tool {
                 command.env_remove(&name);
             }
         }
-        command.args(&args).envs(envs).kill_on_drop(true).process_group(0).stdin(Stdio::null());
+        command.args(&args).envs(envs).stdin(Stdio::null());
         if let Some(dir) = dir {
             command.current_dir(dir);
         }

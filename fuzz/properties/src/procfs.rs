@@ -1,6 +1,7 @@
 //! The kernel's information about processes, and the titles that processes give themselves.
 
-use howdah_guard::fuzzing::{control_group, stat};
+use howdah_guard::fuzzing::control_group;
+use howdah_os::process::Stat;
 use howdah_postgres::procs::{Children, Kind, Proc, kind};
 
 use crate::{parts, text};
@@ -15,8 +16,9 @@ pub fn procfs(bytes: &[u8]) -> bool {
     let parts = parts(bytes, 3);
     let name: Vec<u8> = parts[0].iter().copied().take(64).collect();
     let line = [&b"12 ("[..], &name, b") S 77 12 12 0 -1 4194304 1 2"].concat();
-    assert_eq!(stat(&line), Some((77, false)), "{}", text(&line));
-    let read = stat(bytes);
+    let parsed = Stat::parse(&line).map(|stat| (stat.parent, stat.is_zombie()));
+    assert_eq!(parsed, Some((77, false)), "{}", text(&line));
+    let read = Stat::parse(bytes);
     let title = text(parts[0]);
     check_title(&title);
     let (mounts, groups) = (parts.get(1), parts.get(2));

@@ -9,13 +9,14 @@ use futures::StreamExt as _;
 use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::{HistoryEntry, Lsn};
+use howdah_os::volume::free_bytes;
 use howdah_postgres::control::ControlData;
 use howdah_postgres::files::{self, IoContext as _};
 use howdah_postgres::stand_in;
 use howdah_postgres::walscan::{Meaning, Record};
 
 use crate::recovery::{Site, stops_before, working_segments};
-use crate::{BackupError, Contents, Engine, Result, file_name, free_bytes, wal, work_dir};
+use crate::{BackupError, Contents, Engine, Result, file_name, wal, work_dir};
 
 /// What a single segment says about a restore to a target.
 #[derive(Clone, Debug, Default)]

@@ -10,7 +10,6 @@ use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_postgres::control::ControlData;
 use howdah_postgres::install::Install;
-use howdah_postgres::tool::Tool;
 
 use super::Until;
 use super::feed::RESTORE_COMMAND;
@@ -100,7 +99,7 @@ pub(super) fn highest(one: [u32; 5], other: [u32; 5]) -> [u32; 5] {
 
 /// Empty if the files of this data cannot be read.
 async fn libraries(install: &Install, data_dir: &Path) -> String {
-    let tool = Tool::new(install, "postgres").arg("-C").arg("shared_preload_libraries");
+    let tool = install.tool("postgres").arg("-C").arg("shared_preload_libraries");
     let shown = tool.arg("-D").arg(data_dir).run(|_| ()).await;
     shown.map(|it| it.stdout.trim().to_owned()).unwrap_or_default()
 }

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use howdah_core::cluster::backup::{Progress, Task};
 use howdah_core::{Lsn, Position, Timeline};
+use howdah_os::volume::free_bytes;
 use howdah_postgres::layout::tablespace_links;
 use howdah_postgres::swap;
 use tokio::time::sleep;
 
 use super::{TICK, Worker, store};
-use crate::{Engine, Result, free_bytes, scripts};
+use crate::{Engine, Result, scripts};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The published free space changes in these steps.

@@ -133,7 +133,7 @@ async fn restore(
         backup_flaw: backup.flaw.map(|it| it.to_string()),
         last_commit: forecast.last_commit.map(|at| at.to_string()),
         space_bytes: forecast.space_bytes,
-        free_bytes: howdah_backup::free_bytes([root]),
+        free_bytes: howdah_os::volume::free_bytes([root]),
         estimated_ms: u64::try_from(forecast.duration.as_millis()).unwrap_or(u64::MAX),
         connect: None,
         stop: None,

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+use howdah_os::process::Stat;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -58,20 +59,12 @@ impl ProcessTable {
 }
 
 fn read_one(pid: i32) -> Option<Process> {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let words = command.split(|byte| *byte == 0).filter(|word| !word.is_empty());
     Some(Process {
-        parent: parent_of(&stat)?,
+        parent: Stat::of(pid)?.parent,
         command: words.map(|word| String::from_utf8_lossy(word).into_owned()).collect(),
     })
-}
-
-/// Finds the parent's id in the text of /proc/PID/stat. The second field is the program's name in parentheses, which
-/// can contain any characters.
-fn parent_of(stat: &str) -> Option<i32> {
-    let (_, rest) = stat.rsplit_once(')')?;
-    rest.split_whitespace().nth(1)?.parse().ok()
 }
 
 /// Sends a signal. It is not an error if the process has already exited.
@@ -100,13 +93,6 @@ pub(crate) fn kill_tree(root: i32) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parent_is_found_after_names_with_special_characters() {
-        assert_eq!(parent_of("7 (a) b (c)) S 42 7 7 0"), Some(42));
-        assert_eq!(parent_of("garbage"), None);
-        assert_eq!(parent_of("7 (x) S"), None);
-    }
 
     #[test]
     fn agent_and_postmaster_of_each_guard_are_distinguished() {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use howdah_postgres::judge;
+use howdah_postgres::tool::Tool;
 use nix::unistd::User;
 
 use super::Checker;
@@ -17,7 +17,7 @@ impl Checker<'_> {
     pub(super) fn backup(&mut self, user: Option<&User>) {
         let config = self.config;
         let (Some(backup), Some(user)) = (&config.backup, user) else { return };
-        let output = judge::command(&backup.program, user).arg("version").output();
+        let output = Tool::at(backup.program.clone()).as_user(user).arg("version").output();
         let text =
             output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
         let mut numbers = text

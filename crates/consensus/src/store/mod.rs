@@ -30,7 +30,7 @@ use std::path::{Path, PathBuf};
 
 pub use log::LogReader;
 pub use machine::{Applied, StateMachine};
-pub use open::{Identity, Opened, StoreHandle, open, replace_file, sync_dir};
+pub use open::{Identity, Opened, StoreHandle, open};
 pub use successor::{Referral, Start, Successor};
 
 #[cfg(test)]

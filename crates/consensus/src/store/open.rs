@@ -7,13 +7,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use howdah_core::cluster::succession::Rival;
 use howdah_core::options::raft::{ADOPT, SOCKET};
+use howdah_os::files::sync_dir;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -34,23 +35,6 @@ use crate::types::{LogId, Snapshot};
 /// The directory of the database. Its name begins with `db-`, as in format 1, so that version 0.1.0 does not reject it
 /// as an unknown file, but reads the mark and reports a newer format.
 const DATABASE_DIR: &str = "db-redb";
-
-/// Makes the names of the files in `dir` durable.
-pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
-/// Replaces a file atomically and durably. Only this user can read it.
-pub fn replace_file(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let mut incomplete = path.as_os_str().to_owned();
-    incomplete.push(".tmp");
-    let mut file =
-        File::options().write(true).create(true).truncate(true).mode(0o600).open(&incomplete)?;
-    file.write_all(contents)?;
-    file.sync_all()?;
-    fs::rename(incomplete, path)?;
-    path.parent().map_or(Ok(()), sync_dir)
-}
 
 /// Makes the files in `dir` and its subdirectories durable. A store that was copied here may be only in the page
 /// cache, and a snapshot is never written again.

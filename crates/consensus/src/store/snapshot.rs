@@ -4,15 +4,15 @@
 //! state (JSON) and a CRC-32. A file whose name ends with `.tmp` is incomplete, and is removed when the store is
 //! opened. All other files are complete and durable.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use howdah_core::cluster::format1::TYPED_FACTS;
+use howdah_os::files::replace;
 use openraft::Snapshot as RaftSnapshot;
 
 use super::format::SnapshotMetaForm;
-use super::open::sync_dir;
 use crate::types::{Snapshot, SnapshotMeta};
 
 const MAGIC: &[u8; 8] = b"HWDHSNAP";
@@ -116,13 +116,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 
 /// Makes `snapshot` durable, and then removes older ones.
 pub fn write(dir: &Path, snapshot: &Snapshot, feature_level: u32) -> io::Result<()> {
-    let name = name(&snapshot.meta);
-    let (tmp, path) = (dir.join(format!("{name}.tmp")), dir.join(&name));
-    let mut file = File::create(&tmp)?;
-    file.write_all(&encode(snapshot, feature_level)?)?;
-    file.sync_all()?;
-    fs::rename(&tmp, &path)?;
-    sync_dir(dir)?;
+    replace(&dir.join(name(&snapshot.meta)), &encode(snapshot, feature_level)?, 0o600)?;
     // Another task may be writing a snapshot at the same time. Its incomplete file must remain, and it may already have
     // removed some of the older snapshots.
     for (older, path) in files(dir, false)? {

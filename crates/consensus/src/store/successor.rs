@@ -5,17 +5,17 @@
 //! be repeated after a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use howdah_core::cluster::succession::Succession;
 use howdah_core::{ClusterState, NodeId};
+use howdah_os::files::{self, sync_dir};
 use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;
 use serde::{Deserialize, Serialize};
 
-use super::open::{Identity, replace_file, sync_dir};
+use super::open::Identity;
 use super::snapshot;
 use crate::types::{LogId, Peer, Snapshot, SnapshotMeta, StoredMembership};
 
@@ -64,7 +64,7 @@ pub(super) fn owns(name: &str) -> bool {
 impl Successor {
     /// When this returns, the store in `dir` is never used again after a restart.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
-        replace_file(&dir.join(PENDING), &serde_json::to_vec(self)?)
+        files::replace(&dir.join(PENDING), &serde_json::to_vec(self)?, 0o600)
     }
 
     /// If the store is to be replaced, moves its files `names` away, and returns what replaces it.

@@ -7,7 +7,7 @@ use howdah_core::member::host::Answer;
 use howdah_core::message::size;
 use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, MemberName};
-use nix::sys::statvfs::statvfs;
+use howdah_os::volume::Space;
 use tokio::sync::watch;
 
 use super::rebuild::{link_wal_dir, require_tablespaces, rewind_source, save_diverged_before_copy};
@@ -219,11 +219,7 @@ async fn await_slot(
 pub async fn until_nearly_full(dirs: Vec<PathBuf>) -> RequestError {
     loop {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let is_full = |dir: &PathBuf| {
-            statvfs(dir).is_ok_and(|stat| {
-                stat.blocks_available().saturating_mul(stat.fragment_size()) < MIN_FREE
-            })
-        };
+        let is_full = |dir: &PathBuf| Space::of(dir).is_ok_and(|space| space.free_bytes < MIN_FREE);
         if let Some(dir) = dirs.iter().find(|dir| is_full(dir)) {
             return RequestError::Failed(format!(
                 "the volume of {} is full; a copy needs space beside the present data",

@@ -4,15 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Uid, User};
 
 use super::memory::{self, Memory};
 use super::settings::boolean;
+use crate::tool::Tool;
 
 /// Parameters that name libraries, and the directory below `$libdir` in which PostgreSQL searches first.
 const LIBRARIES: [(&str, Option<&str>); 5] = [
@@ -37,19 +36,8 @@ pub struct LeftOut {
     pub cause: String,
 }
 
-/// Returns a command that runs as the user that PostgreSQL runs as, because root must not run programs that another
-/// user may have replaced.
-pub fn command(program: &Path, user: &User) -> Command {
-    let mut command = Command::new(program);
-    command.env("LC_ALL", "C").stdin(Stdio::null());
-    if Uid::effective().is_root() {
-        command.uid(user.uid.as_raw()).gid(user.gid.as_raw()).current_dir("/");
-    }
-    command
-}
-
-fn stdout(command: &mut Command) -> Option<String> {
-    let output = command.output().ok().filter(|output| output.status.success())?;
+fn stdout(tool: Tool) -> Option<String> {
+    let output = tool.output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -71,7 +59,8 @@ pub fn server_user(name: &str) -> Option<User> {
 /// Returns the names of the parameters that the installed server has, in lower case. `None` if it cannot be run.
 pub fn parameter_names(bin_dir: &Path, user_name: &str) -> Option<BTreeSet<String>> {
     let user = server_user(user_name).filter(|_| bin_dir.is_absolute())?;
-    let described = stdout(command(&bin_dir.join("postgres"), &user).arg("--describe-config"))?;
+    let described =
+        stdout(Tool::at(bin_dir.join("postgres")).as_user(&user).arg("--describe-config"))?;
     let names = described.lines().filter_map(|line| line.split_once('\t'));
     Some(names.map(|(name, _)| name.to_ascii_lowercase()).collect())
 }
@@ -92,10 +81,10 @@ impl Judge<'_> {
             writeln!(file, "{name} = {value}")?;
         }
         // With -C, the server prints a parameter and exits before it uses the data directory.
-        let output = command(&self.bin_dir.join("postgres"), self.user)
+        let output = Tool::at(self.bin_dir.join("postgres"))
+            .as_user(self.user)
             .args(["-C", name, "--config-file=/proc/self/fd/0", "-D", "/"])
-            .stdin(file)
-            .output()?;
+            .output_with(file.into(), std::time::Duration::MAX)?;
         let log = String::from_utf8_lossy(&output.stderr);
         let value = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         Ok(if output.status.success() { Ok(value) } else { Err(messages(&log)) })
@@ -215,7 +204,7 @@ impl Judge<'_> {
     pub fn library_dir(&self) -> Option<PathBuf> {
         // Some distributions have pg_config only in a package for developers.
         let pg_config = self.bin_dir.join("pg_config");
-        let printed = stdout(command(&pg_config, self.user).arg("--pkglibdir"));
+        let printed = stdout(Tool::at(pg_config).as_user(self.user).arg("--pkglibdir"));
         let program = self.bin_dir.join("postgres").canonicalize().ok()?;
         let prefix = program.parent()?.parent()?;
         let usual =

@@ -29,7 +29,7 @@ pub async fn raising_args(
 ) -> Vec<String> {
     let mut checks = JoinSet::new();
     for (name, required) in required(control) {
-        let tool = args.iter().fold(Tool::new(install, "postgres").arg("-C").arg(name), Tool::arg);
+        let tool = args.iter().fold(install.tool("postgres").arg("-C").arg(name), Tool::arg);
         checks.spawn(async move {
             // If the files have an error, the start reports it.
             let configured: u32 = tool.run(|_| ()).await.ok()?.stdout.trim().parse().ok()?;

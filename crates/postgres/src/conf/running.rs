@@ -7,8 +7,8 @@ use nix::unistd::User;
 use serde::Deserialize;
 
 use super::hba::HBA_FILE;
-use super::judge::command;
 use crate::server::session::DATABASES;
+use crate::tool::Tool;
 
 /// `reset_val` is used because a session on a Unix socket shows 0 for the TCP parameters. A value of the role or the
 /// database hides that of the server.
@@ -105,26 +105,16 @@ impl Running {
 }
 
 fn ask(access: &Access<'_>, [host, port, database]: [&str; 3]) -> Result<Running, String> {
-    let mut psql = command(&access.bin_dir.join("psql"), access.os_user);
-    for (name, _) in std::env::vars_os().filter(|(it, _)| it.as_encoded_bytes().starts_with(b"PG"))
-    {
-        psql.env_remove(name);
+    let mut psql = Tool::at(access.bin_dir.join("psql"))
+        .as_user(access.os_user)
+        .args(["-XwqAt", "-h", host, "-p", port, "-U", access.superuser])
+        .args(["-d", database, "-c", QUERY])
+        .env("HOME", &access.os_user.dir)
+        .env("PGCONNECT_TIMEOUT", "3");
+    if let Some(password) = access.password {
+        psql = psql.env("PGPASSWORD", password);
     }
-    psql.args([
-        "-XwqAt",
-        "-h",
-        host,
-        "-p",
-        port,
-        "-U",
-        access.superuser,
-        "-d",
-        database,
-        "-c",
-        QUERY,
-    ]);
-    psql.env("HOME", &access.os_user.dir).env("PGCONNECT_TIMEOUT", "3");
-    let output = psql.envs(access.password.map(|it| ("PGPASSWORD", it))).output();
+    let output = psql.output();
     let output = output.map_err(|why| format!("cannot run psql: {why}"))?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr)

@@ -9,13 +9,14 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use howdah_pki::Paths;
 use nix::unistd::{AccessFlags, Uid, access};
 
-use super::judge::{Judge, command, messages};
+use super::judge::{Judge, messages};
 use super::settings::{boolean, quote, replaces_tls, tls};
+use crate::tool::Tool;
 
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 const MISSING_FILE: &str = "pg_hba.conf";
@@ -154,27 +155,20 @@ impl Trial<'_> {
 
     /// Returns the log of the postmaster.
     fn run(&self, dir: &Path) -> io::Result<String> {
-        let mut postgres = command(&self.judge.bin_dir.join("postgres"), self.judge.user);
-        postgres.arg("-D").arg(dir).args(FORCED.split_whitespace().map(|it| format!("--{it}")));
+        let mut postgres = Tool::at(self.judge.bin_dir.join("postgres"))
+            .as_user(self.judge.user)
+            .arg("-D")
+            .arg(dir)
+            .args(FORCED.split_whitespace().map(|setting| format!("--{setting}")));
         for (name, path) in [
             ("data_directory", dir),
             ("unix_socket_directories", dir),
             ("hba_file", &dir.join(MISSING_FILE)),
         ] {
-            postgres.arg(format!("--{name}={}", path.display()));
+            postgres = postgres.path_arg(&format!("--{name}"), path);
         }
-        let log = dir.join("log");
-        let mut child = postgres.stdout(Stdio::null()).stderr(File::create(&log)?).spawn()?;
-        #[allow(clippy::disallowed_methods)]
-        let began = Instant::now();
-        while child.try_wait()?.is_none() {
-            if began.elapsed() > TIME_LIMIT {
-                child.kill().and_then(|()| child.wait())?;
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Ok(String::from_utf8_lossy(&fs::read(log)?).into_owned())
+        let output = postgres.output_with(Stdio::null(), TIME_LIMIT)?;
+        Ok(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 }
 

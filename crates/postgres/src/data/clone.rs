@@ -223,7 +223,7 @@ pub async fn base_backup(
     mut progress: impl FnMut(Progress) + Send,
 ) -> Result<(), CloneError> {
     let mut tool = to
-        .begin(Tool::new(install, "pg_basebackup"))
+        .begin(install.tool("pg_basebackup"))
         .await?
         .arg(format!("--dbname={}", source.conninfo(None)?))
         .arg("--wal-method=stream")

@@ -9,7 +9,7 @@ use std::path::Path;
 use howdah_core::{Lsn, Position, Timeline};
 
 use crate::install::Install;
-use crate::tool::{Tool, ToolError};
+use crate::tool::ToolError;
 
 /// State of the server in the control file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ pub enum ControlError {
 
 impl ControlData {
     pub async fn read(install: &Install, data_dir: &Path) -> Result<Self, ControlError> {
-        let tool = Tool::new(install, "pg_controldata").urgent().arg("-D").arg(data_dir);
+        let tool = install.tool("pg_controldata").urgent().arg("-D").arg(data_dir);
         let mut warning = None;
         let output = tool
             .run(|line| {

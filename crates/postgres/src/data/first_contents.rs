@@ -77,7 +77,7 @@ impl FirstContents {
             adopted_hba::mark(dir)?;
         }
         // Scripts do not sync the files that they change.
-        Tool::new(install, "initdb").arg("--sync-only").arg(dir).run(|_| ()).await?;
+        install.tool("initdb").arg("--sync-only").arg(dir).run(|_| ()).await?;
         Ok(())
     }
 
@@ -134,7 +134,8 @@ fn temporary_server(install: &Install, settings: &PgSettings) -> Result<Tool, Re
     prepare::create_socket_dir(&settings.socket_dir)?;
     prepare::remove_socket_lock(settings)?;
     let sockets = settings.socket_dir.display().to_string().replace('"', "\"\"");
-    let server = Tool::new(install, "postgres")
+    let server = install
+        .tool("postgres")
         .own_locale()
         .arg("-D")
         .arg(dir)

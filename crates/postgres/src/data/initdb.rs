@@ -10,7 +10,7 @@ use crate::data::datadir::{self, DataDir};
 use crate::data::swap::{self, SwapError};
 use crate::files::{self, FileError};
 use crate::install::Install;
-use crate::tool::{Tool, ToolError};
+use crate::tool::ToolError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitdbOptions {
@@ -107,7 +107,7 @@ pub(crate) async fn stage(
     check_empty(data_dir)?;
     let to = Destination::new(data_dir, install.major, Vec::new())?;
     let mut tool = to
-        .begin(Tool::new(install, "initdb"))
+        .begin(install.tool("initdb"))
         .await?
         .own_locale()
         .arg("--auth-local=peer")

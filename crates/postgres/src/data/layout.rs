@@ -3,10 +3,8 @@
 //! The data directory and `pg_wal` can be symbolic links or mount points, and tablespaces have directories of their
 //! own. Each of these is a [`Place`]. New data is written to the volume of its place, so that renames can put it in use.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
@@ -180,17 +178,17 @@ pub fn supports_syncfs(data_dir: &Path) -> bool {
 /// The free bytes on the volumes of these directories, which need not exist yet. `None` if a file system may hold more than it
 /// reports, for example because it compresses the data.
 pub fn room_in(dirs: impl IntoIterator<Item = PathBuf>) -> Option<u64> {
-    let volume = |dir: PathBuf| {
-        let dir = dir.ancestors().find(|dir| dir.exists())?;
-        let stat = statfs(dir).ok().filter(|stat| {
+    let reports_exactly = |dir: &PathBuf| {
+        let stat = dir.ancestors().find(|dir| dir.exists()).and_then(|dir| statfs(dir).ok());
+        stat.is_some_and(|stat| {
             [EXT4_SUPER_MAGIC, XFS, TMPFS_MAGIC].contains(&stat.filesystem_type())
-        })?;
-        Some((
-            dir.metadata().ok()?.dev(),
-            stat.blocks_available().saturating_mul(stat.block_size().try_into().ok()?),
-        ))
+        })
     };
-    Some(dirs.into_iter().map(volume).collect::<Option<BTreeMap<_, _>>>()?.values().sum())
+    let dirs: Vec<PathBuf> = dirs.into_iter().collect();
+    if !dirs.iter().all(reports_exactly) {
+        return None;
+    }
+    Some(howdah_os::volume::free_bytes(dirs.iter().map(PathBuf::as_path)))
 }
 
 /// Whether `path` is a mount point, and not a link to one.

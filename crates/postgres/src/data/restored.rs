@@ -132,7 +132,7 @@ pub async fn recover(
     let before = read_text(&auto)?;
     prepare_recovery(data_dir, &how)?;
     let prepared = ControlData::read(install, data_dir).await?.max_prepared_transactions;
-    let server = Tool::new(install, "postgres").with_environment().arg("--single").arg("-D");
+    let server = install.tool("postgres").with_environment().arg("--single").arg("-D");
     let server = server.arg(data_dir).path_arg("--data_directory", data_dir);
     let server = server.arg(format!("--max_prepared_transactions={prepared}"));
     let no_file = (how.settings == OfData::Nothing).then(|| "--config_file=/dev/null".to_owned());
@@ -224,7 +224,7 @@ fn without_recovery_parameters<'a>(
 pub async fn complete(install: &Install, data_dir: &Path) -> Result<(), RequestError> {
     files::remove_if_there(&data_dir.join("recovery.signal"))?;
     signals::write_standby_signal(data_dir)?;
-    Tool::new(install, "initdb").arg("--sync-only").arg(data_dir).run(|_| ()).await?;
+    install.tool("initdb").arg("--sync-only").arg(data_dir).run(|_| ()).await?;
     Ok(())
 }
 

@@ -27,7 +27,7 @@ use crate::data::{rewind_timeline, signals};
 use crate::files::{self, FileError};
 use crate::install::Install;
 use crate::server::session::{self, Session, SessionError, get};
-use crate::tool::{Tool, ToolError};
+use crate::tool::ToolError;
 
 /// Parts of the messages with which pg_rewind reports that its source has failed.
 const SOURCE_FAILURES: [&str; 4] = ["connection to server", "server closed", "FATAL:", "ERROR:"];
@@ -186,7 +186,8 @@ pub async fn run_rewind(
 ) -> Result<(), RewindError> {
     Marker::Rewinding.set(data_dir)?;
     let original = rewind_timeline::correct(data_dir, control, install.major)?;
-    let mut tool = Tool::new(install, "pg_rewind")
+    let mut tool = install
+        .tool("pg_rewind")
         .path_arg("--target-pgdata", data_dir)
         .arg(format!("--source-server={}", source.conninfo(Some(database))?))
         .arg("--no-ensure-shutdown")

@@ -6,7 +6,6 @@ use std::path::Path;
 use crate::files::{self, IoContext as _};
 use crate::install::Install;
 use crate::server::local::RequestError;
-use crate::tool::Tool;
 
 const CONTROL: &str = "global/pg_control";
 /// The contents of the control file fit into one sector.
@@ -18,7 +17,7 @@ pub async fn create(
     dir: &Path,
     system_identifier: u64,
 ) -> Result<(), RequestError> {
-    let initdb = Tool::new(install, "initdb").path_arg("--pgdata", dir).arg("--username=postgres");
+    let initdb = install.tool("initdb").path_arg("--pgdata", dir).arg("--username=postgres");
     initdb.arg("--no-sync").arg("--auth=reject").arg("--wal-segsize=1").run(|_| ()).await?;
     let file = dir.join(CONTROL);
     let control = with_identifier(std::fs::read(&file).context("read", &file)?, system_identifier);

@@ -14,7 +14,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::conf::judge;
 use crate::data::clone::Source;
 use crate::install::Install;
 use crate::server::local::{LocalPostgres, RequestError};
@@ -56,8 +55,7 @@ async fn psql(
     server: &Source,
     commands: &[&str],
 ) -> Result<String, RequestError> {
-    let mut tool =
-        psql_args(server, commands)?.into_iter().fold(Tool::new(install, "psql"), Tool::arg);
+    let mut tool = install.tool("psql").args(psql_args(server, commands)?);
     if let Some(passfile) = &server.passfile {
         tool = tool.env("PGPASSFILE", passfile);
     }
@@ -130,11 +128,15 @@ fn of_old_version(error: RequestError) -> RequestError {
 pub fn ask_as(
     bin_dir: &Path,
     user: &User,
-    (server, password): (&Source, &str),
+    server: &Source,
+    password: &str,
 ) -> Result<Result<SourceServer, String>, String> {
-    let mut command = judge::command(&bin_dir.join("psql"), user);
-    command.args(psql_args(server, &IDENTIFY).map_err(|why| why.to_string())?);
-    let output = command.env("PGPASSWORD", password).env("HOME", &user.dir).output();
+    let tool = |name| {
+        let tool = Tool::at(bin_dir.join(name)).as_user(user).with_environment();
+        tool.env("LC_ALL", "C").env("HOME", &user.dir)
+    };
+    let args = psql_args(server, &IDENTIFY).map_err(|why| why.to_string())?;
+    let output = tool("psql").args(args).env("PGPASSWORD", password).output();
     let output = output.map_err(|why| format!("cannot run psql: {why}"))?;
     let errors = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
@@ -142,8 +144,8 @@ pub fn ask_as(
             identity(&String::from_utf8_lossy(&output.stdout)).map_err(|why| why.to_string())
         );
     }
-    let mut is_ready = judge::command(&bin_dir.join("pg_isready"), user);
-    is_ready.arg(connection_option(server).map_err(|why| why.to_string())?).env("HOME", &user.dir);
+    let is_ready =
+        tool("pg_isready").arg(connection_option(server).map_err(|why| why.to_string())?);
     let is_refusal =
         is_ready.output().is_ok_and(|output| output.status.code() == Some(ACCEPTS_CONNECTIONS));
     let cause = of_old_version(RequestError::Refused(cause(&errors))).to_string();
@@ -196,7 +198,7 @@ async fn ask(install: &Install, server: &Source) -> HostState {
 
 async fn starts_or_stops(install: &Install, server: &Source) -> bool {
     let Ok(connection) = connection_option(server) else { return false };
-    let is_ready = Tool::new(install, "pg_isready").arg(connection).run_unchecked(|_| ());
+    let is_ready = install.tool("pg_isready").arg(connection).run_unchecked(|_| ());
     let finished = timeout(QUERY_LIMIT, is_ready).await;
     matches!(finished, Ok(Ok(finished)) if finished.status.code() == Some(STARTS_OR_STOPS))
 }

@@ -19,25 +19,50 @@ pub(crate) enum Limit {
     Motionless(watch::Receiver<Duration>),
 }
 
+impl Limit {
+    fn duration(&self) -> Duration {
+        match self {
+            Self::WithoutTransfer(limit) => *limit,
+            Self::Asleep(limit) | Self::Motionless(limit) => *limit.borrow(),
+        }
+    }
+}
+
+/// Remembers when a program has last made progress.
+pub(super) struct Observer {
+    pid: u32,
+    limit: Limit,
+    counter: Option<u64>,
+    changed_at: Instant,
+}
+
+impl Observer {
+    pub fn new(pid: u32, limit: Limit) -> Self {
+        Self { pid, limit, counter: None, changed_at: Instant::now() }
+    }
+
+    pub fn has_stalled(&mut self) -> bool {
+        let counter = match self.limit {
+            Limit::WithoutTransfer(_) => sum_over_tree(self.pid, transferred_bytes),
+            Limit::Asleep(_) => sleeps(self.pid),
+            Limit::Motionless(_) => sum_over_tree(self.pid, activity),
+        };
+        // A kernel without these counters proves nothing.
+        if counter.is_none() || std::mem::replace(&mut self.counter, counter) != counter {
+            self.changed_at = Instant::now();
+        }
+        self.changed_at.elapsed() >= self.limit.duration()
+    }
+}
+
 /// Returns the limit when it is exceeded.
 pub(crate) async fn until_stalled(pid: Option<u32>, limit: Option<Limit>) -> Duration {
     let Some((pid, limit)) = pid.zip(limit) else { return std::future::pending().await };
-    let (mut seen, mut since) = (None, Instant::now());
-    loop {
-        let (limit, counter) = match &limit {
-            Limit::WithoutTransfer(limit) => (*limit, sum_over_tree(pid, transferred_bytes)),
-            Limit::Asleep(limit) => (*limit.borrow(), sleeps(pid)),
-            Limit::Motionless(limit) => (*limit.borrow(), sum_over_tree(pid, activity)),
-        };
-        // A kernel without these counters proves nothing.
-        if counter.is_none() || std::mem::replace(&mut seen, counter) != counter {
-            since = Instant::now();
-        }
-        if since.elapsed() >= limit {
-            return limit;
-        }
-        sleep((limit / 10).min(MAX_INTERVAL)).await;
+    let mut observer = Observer::new(pid, limit);
+    while !observer.has_stalled() {
+        sleep((observer.limit.duration() / 10).min(MAX_INTERVAL)).await;
     }
+    observer.limit.duration()
 }
 
 /// How often the process has begun to wait. `None` while it runs or waits for a disk.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nix::sys::statvfs::statvfs;
+use howdah_os::volume::{Space, free_bytes};
 use serde::{Deserialize, Serialize};
 
 use super::survey::Needs;
@@ -16,7 +16,6 @@ use crate::data::layout::{Layout, entries, tablespace_links};
 use crate::data::swap;
 use crate::install::Install;
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::tool::Tool;
 use crate::versions;
 
 const PROGRAMS: [&str; 8] =
@@ -88,7 +87,7 @@ pub async fn format_of(
     data_dir: &Path,
 ) -> Result<BTreeMap<String, String>, RequestError> {
     let install = postgres.context.programs.find(to).map_err(failed)?;
-    let printed = Tool::new(install, "pg_controldata").arg(data_dir).run(|_| ()).await?.stdout;
+    let printed = install.tool("pg_controldata").arg(data_dir).run(|_| ()).await?.stdout;
     let lines = printed
         .lines()
         .filter_map(|line| line.split_once(':'))
@@ -204,11 +203,13 @@ impl Findings {
         // For each volume, the bytes that are needed and those that are free.
         let mut volumes: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (dir, bytes) in &parts {
-            let volume = volumes.entry(statvfs(dir).map_err(failed)?.filesystem_id()).or_default();
-            *volume = (volume.0 + bytes, free_bytes(dir));
+            let space = Space::of(dir).map_err(failed)?;
+            let (needed, free) = volumes.entry(space.volume_id).or_default();
+            *needed += bytes;
+            *free = space.free_bytes;
         }
-        (self.data_bytes, self.free_bytes) =
-            (parts.iter().map(|(_, bytes)| bytes).sum(), free_bytes(data_dir));
+        self.data_bytes = parts.iter().map(|(_, bytes)| bytes).sum();
+        self.free_bytes = free_bytes([data_dir]);
         self.can_clone = parts.iter().all(|(dir, _)| can_clone(dir));
         self.has_room_for_copy =
             volumes.values().all(|(needed, free)| needed + needed / 10 < *free);
@@ -249,8 +250,7 @@ fn parameters(
 
 /// Some distributions have `pg_config` only in a package for developers.
 fn extension_dir(install: &Install) -> Option<PathBuf> {
-    let printed =
-        std::process::Command::new(install.bin_dir.join("pg_config")).arg("--sharedir").output();
+    let printed = install.tool("pg_config").arg("--sharedir").output();
     let printed =
         printed.ok().map(|it| PathBuf::from(String::from_utf8_lossy(&it.stdout).trim_end()));
     let program = install.postgres().canonicalize().ok()?;
@@ -271,13 +271,9 @@ pub(super) fn size_of(dir: &Path) -> u64 {
     entries(dir).unwrap_or_default().iter().map(size).sum()
 }
 
-pub(super) fn free_bytes(dir: &Path) -> u64 {
-    statvfs(dir).map_or(0, |stat| stat.blocks_available().saturating_mul(stat.fragment_size()))
-}
-
 fn can_clone(dir: &Path) -> bool {
     let [from, to] = ["original", "clone"].map(|name| dir.join(format!("pgsql_tmp.howdah_{name}")));
-    let mut cp = std::process::Command::new("cp");
+    let cp = crate::tool::Tool::at("cp".into());
     let is_cloned = fs::write(&from, [0; 8192]).is_ok()
         && cp
             .arg("--reflink=always")

@@ -11,7 +11,6 @@ use super::workshop::{self, Workshop};
 use super::{failed, leader, schema};
 use crate::data::layout::{Place, Stage};
 use crate::server::local::{LocalPostgres, RequestError};
-use crate::tool::Tool;
 
 pub(super) const DIR: &str = "rehearsal";
 const PORT: u16 = 2;
@@ -46,7 +45,8 @@ pub async fn with_empty_cluster<T>(
             dir.join("empty"),
         );
         postgres.upgrade.create_in_workshop(empty.clone()).await?;
-        Tool::new(install, "initdb")
+        install
+            .tool("initdb")
             .path_arg("--pgdata", &data_dir)
             .arg("--no-sync")
             .arg("--auth=trust")
@@ -82,7 +82,7 @@ async fn in_private_dir<T>(
 async fn run(postgres: &LocalPostgres, shop: &Workshop) -> Result<Rehearsal, RequestError> {
     let schema = shop.dir.join("schema.sql");
     let dump = || async {
-        let tool = schema::dump(postgres, shop, Tool::new(&shop.from, "pg_dumpall"), &schema);
+        let tool = schema::dump(postgres, shop, shop.from.tool("pg_dumpall"), &schema);
         Ok(tool.arg("--schema-only").arg("--no-role-passwords").run(|_| ()).await?)
     };
     despite_drops(postgres, dump).await?;

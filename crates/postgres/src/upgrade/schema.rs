@@ -42,7 +42,7 @@ pub(super) async fn restore(
     shop.initdb(&shop.to, &shop.new_data()).await?;
     shop.start(&shop.to, "new", "-b").await?;
     let dump = |name: &str, file: &Path| {
-        dump(postgres, shop, Tool::new(&shop.to, name), file)
+        dump(postgres, shop, shop.to.tool(name), file)
             .arg("--binary-upgrade")
             .arg("--quote-all-identifiers")
     };

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use howdah_core::Position;
+use howdah_os::volume::free_bytes;
 
 use super::bundle::{self, LINKS, Link};
-use super::checks::free_bytes;
 use super::{POSTGRES_DIRS, bundle_file, exclusively, failed, file_name, split_relation, walk};
 use crate::data::control::ControlData;
 use crate::data::layout::{self, Layout, Place, Stage, entries, tablespace_links};
@@ -104,7 +104,7 @@ pub async fn add_files(
         let add = |from: &Path, to: &Path| match is_alive.upgrade() {
             None => Err(std::io::ErrorKind::Interrupted.into()),
             Some(_) if as_links => fs::hard_link(from, to),
-            Some(_) if free_bytes(from) < fs::metadata(from)?.len() + MIN_FREE => {
+            Some(_) if free_bytes([from]) < fs::metadata(from)?.len() + MIN_FREE => {
                 Err(std::io::Error::other(
                     "the volume is full; make room, or run `howdah upgrade --finish`",
                 ))

@@ -115,7 +115,8 @@ impl Workshop {
             format!("--lc-ctype={ctype}"),
             format!("--wal-segsize={}", control.wal_segment_size >> 20),
         ];
-        let tool = Tool::new(install, "initdb")
+        let tool = install
+            .tool("initdb")
             .path_arg("--pgdata", data_dir)
             .arg("--no-sync")
             .arg("--auth=trust");
@@ -161,7 +162,8 @@ impl Workshop {
 
     /// `data` is `old` or `new`. pg_ctl passes its paths to a shell, so they are relative.
     fn pg_ctl(&self, install: &Install, data: &str) -> Tool {
-        Tool::new(install, "pg_ctl")
+        install
+            .tool("pg_ctl")
             .in_dir(&self.dir)
             .env("PGDATA", data)
             .arg("--silent")
@@ -196,7 +198,7 @@ impl Workshop {
 
     /// A program that connects to the server of the rehearsal.
     pub fn client(&self, install: &Install, name: &str) -> Tool {
-        self.connecting(Tool::new(install, name), (self.port, &self.source.owner), install.major)
+        self.connecting(install.tool(name), (self.port, &self.source.owner), install.major)
     }
 
     /// A program that connects to the server with this port and version.
@@ -211,7 +213,9 @@ impl Workshop {
     /// Returns its warnings.
     pub async fn pg_upgrade(&self) -> Result<Vec<String>, RequestError> {
         let jobs = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_JOBS);
-        let tool = Tool::new(&self.to, "pg_upgrade")
+        let tool = self
+            .to
+            .tool("pg_upgrade")
             .urgent()
             .env("PGOPTIONS", SESSION_OPTIONS)
             .in_dir(&self.dir)

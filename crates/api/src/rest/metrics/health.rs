@@ -6,6 +6,7 @@ use howdah_core::cluster::journal::{Drill, DrillKind};
 use howdah_core::report::{ClusterReport, Level};
 use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, WallTime};
+use howdah_os::process::Stat;
 
 use super::Page;
 
@@ -124,20 +125,13 @@ fn process(page: &mut Page<'_>) {
         "version",
         [(env!("CARGO_PKG_VERSION"), 1.0)],
     );
-    let read =
-        |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-    let (stat, status) = (read("stat"), read("status"));
-    // The name of the program ends with the last parenthesis. The times are the 12th and 13th field after it.
-    let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-    let ticks = times
-        .map(|ticks| ticks.parse::<f64>().ok())
-        .reduce(|user, system| Some(user? + system?))
-        .flatten();
+    let stat = Stat::of(std::process::id().cast_signed());
     page.optional(
         "process_cpu_seconds_total",
         "CPU time of the agent",
-        ticks.map(|ticks| ticks / TICKS_PER_SECOND),
+        stat.map(|stat| stat.cpu_ticks as f64 / TICKS_PER_SECOND),
     );
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let resident =
         status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next());
     let resident_kb = resident.and_then(|kb| kb.parse::<f64>().ok());

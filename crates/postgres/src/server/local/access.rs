@@ -66,7 +66,7 @@ impl Configuration {
                 .entry("recovery_init_sync_method".to_owned())
                 .or_insert_with(|| "syncfs".to_owned());
         }
-        let wal_volume = nix::sys::statvfs::statvfs(&pg.data_dir.join("pg_wal")).ok();
+        let wal_volume = howdah_os::volume::Space::of(&pg.data_dir.join("pg_wal")).ok();
         PgSettings {
             data_dir: pg.data_dir.clone(),
             listen: pg.listen.clone(),
@@ -78,9 +78,7 @@ impl Configuration {
             hba: self.configured_hba(),
             ident: pg.pg_ident.clone(),
             addresses: lock(&self.addresses).clone(),
-            wal_volume_mb: wal_volume
-                .map(|stat| stat.blocks().saturating_mul(stat.fragment_size()) >> 20)
-                .filter(|mb| *mb > 0),
+            wal_volume_mb: wal_volume.map(|space| space.total_bytes >> 20).filter(|mb| *mb > 0),
             roles: RoleNames {
                 superuser: pg.superuser.clone(),
                 replication: pg.replication.username.clone(),

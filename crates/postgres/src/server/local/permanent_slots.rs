@@ -16,7 +16,6 @@ use super::{RequestError, Slots};
 use crate::conf::settings::conninfo_value;
 use crate::server::problems::Detector;
 use crate::server::session::{self, Probe, Session, Slot};
-use crate::tool::Tool;
 use crate::versions;
 
 /// The creation of a logical slot waits for the transactions that are running. After this time, it begins again.
@@ -157,7 +156,10 @@ impl Slots {
         );
         let target =
             format!("host={dir} port={} user={user} dbname={}", config.port, session.database);
-        let psql = Tool::new(self.context.install(), "psql")
+        let psql = self
+            .context
+            .install()
+            .tool("psql")
             .arg("-Xw")
             .arg(format!("--dbname={target} replication=database application_name=howdah"))
             .arg(format!(

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use howdah_guard::children_of;
+use howdah_os::process::{Stat, TICK};
 use nix::time::{ClockId, clock_gettime};
 
-/// Linux counts the CPU time of a process in these units.
-const TICK: Duration = Duration::from_millis(10);
 /// A loop with a sleep in it uses less CPU time than this between two samples.
 const COMPUTING_TICKS: u64 = 3;
 const WAITS: &str = "voluntary_ctxt_switches:";
@@ -23,11 +22,11 @@ pub(super) enum State {
 }
 
 impl State {
-    fn read(pid: i32, letter: &str) -> Self {
+    fn read(pid: i32, letter: char) -> Self {
         match letter {
-            "R" => Self::Runs,
-            "D" => Self::Blocked,
-            "S" => {
+            'R' => Self::Runs,
+            'D' => Self::Blocked,
+            'S' => {
                 // The names of the kernel's functions depend on its version. A kernel that hides them shows `0`.
                 let function = read(pid, "wchan").unwrap_or_default();
                 let is_timer =
@@ -55,12 +54,12 @@ pub(super) struct Sample {
 
 impl Sample {
     pub fn read(pid: i32) -> Option<Self> {
-        let fields = stat(pid)?;
+        let stat = Stat::of(pid)?;
         let counters = read(pid, "status")? + &read(pid, "io").unwrap_or_default();
         let counter = |name| counter(&counters, name);
         Some(Self {
-            state: State::read(pid, fields.first()?),
-            ticks: fields.get(11..13)?.iter().filter_map(|text| text.parse::<u64>().ok()).sum(),
+            state: State::read(pid, stat.state),
+            ticks: stat.cpu_ticks,
             waits: counter(WAITS),
             preemptions: counter("nonvoluntary_ctxt_switches:"),
             read_bytes: counter("rchar:"),
@@ -96,27 +95,18 @@ fn counter(lines: &str, name: &str) -> u64 {
     value.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
-/// The fields of `/proc/PID/stat` from the state on. The name before it is in parentheses, and can contain spaces.
-fn stat(pid: i32) -> Option<Vec<String>> {
-    Some(read(pid, "stat")?.rsplit_once(") ")?.1.split(' ').map(str::to_owned).collect())
-}
-
-fn stat_number(pid: i32, field: usize) -> Option<u64> {
-    stat(pid)?.get(field)?.parse().ok()
-}
-
 /// The state of a process, such as `R` if it runs or waits for a CPU; `None` if it has ended.
 pub(crate) fn state(pid: i32) -> Option<char> {
-    stat(pid)?.first()?.chars().next().filter(|state| !matches!(state, 'Z' | 'X'))
+    Stat::of(pid).filter(|stat| !stat.is_zombie()).map(|stat| stat.state)
 }
 
 /// Whether the process is in a loop with a short sleep.
 pub(crate) async fn polls(pid: i32) -> bool {
     // On a busy machine, it is often seen while it waits for a CPU.
     for _ in 0..5 {
-        match stat(pid).as_deref().and_then(<[String]>::first) {
-            Some(letter) if letter == "S" => return State::read(pid, letter) == State::Polls,
-            Some(letter) if letter == "R" => tokio::time::sleep(Duration::from_millis(3)).await,
+        match state(pid) {
+            Some('S') => return State::read(pid, 'S') == State::Polls,
+            Some('R') => tokio::time::sleep(Duration::from_millis(3)).await,
             _ => return false,
         }
     }
@@ -134,7 +124,7 @@ pub(super) async fn is_only_slow(postmaster: i32, limit: Duration) -> bool {
     const OBSERVATION: Duration = Duration::from_millis(100);
     // Children are listed in the order of their start.
     let started =
-        children_of(postmaster).into_iter().rev().find_map(|child| stat_number(child, 19));
+        children_of(postmaster).into_iter().rev().find_map(Stat::of).map(|stat| stat.start_ticks);
     let uptime = clock_gettime(ClockId::CLOCK_BOOTTIME).ok().map(Duration::from);
     let age =
         uptime.zip(started).map(|(now, at)| now.saturating_sub(Duration::from_millis(at * 10)));

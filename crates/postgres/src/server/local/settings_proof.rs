@@ -23,9 +23,7 @@ fn path(data_dir: &Path) -> PathBuf {
 
 /// Process id and start time, which identify a process until the machine restarts.
 fn process_identity(postmaster: i32) -> Option<String> {
-    let stat = std::fs::read_to_string(format!("/proc/{postmaster}/stat")).ok()?;
-    // The process name in parentheses can contain spaces.
-    let started = stat.rsplit_once(") ")?.1.split(' ').nth(19)?;
+    let started = howdah_os::process::Stat::of(postmaster)?.start_ticks;
     Some(format!("{postmaster} {started}"))
 }
 

@@ -8,7 +8,7 @@ use howdah_core::member::view::Replay;
 use howdah_core::status::problem::SlotObstacle;
 use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, Problem};
-use nix::sys::statvfs::statvfs;
+use howdah_os::volume::Space;
 
 use super::Detector;
 use crate::server::local::{LocalPostgres, RequestError};
@@ -93,11 +93,8 @@ pub(super) async fn check_retained_wal(
     else {
         return Ok(None);
     };
-    let volume = statvfs(&postgres.data_dir().join("pg_wal")).ok();
-    let size =
-        |blocks: u64| blocks.saturating_mul(volume.map_or(0, |volume| volume.fragment_size()));
-    let (free, total) = volume
-        .map_or((u64::MAX, 0), |volume| (size(volume.blocks_available()), size(volume.blocks())));
+    let space = Space::of(&postgres.data_dir().join("pg_wal")).ok();
+    let (free, total) = space.map_or((u64::MAX, 0), |space| (space.free_bytes, space.total_bytes));
     if !slot.active && free < bytes && free < total / 5 && slots::is_of_member(slot) {
         let lost = (!probe.in_recovery).then(|| Problem::SlotLost(slot.name.clone()));
         postgres.context.problems.set(Detector::SlotLost, lost);

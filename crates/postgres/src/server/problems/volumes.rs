@@ -9,8 +9,8 @@ use howdah_core::Problem;
 use howdah_core::status::Usage;
 use howdah_core::status::problem::{Volume, VolumeState};
 use howdah_core::text::Diagnostic;
+use howdah_os::volume::Space;
 use nix::sys::stat::{futimens, major, minor};
-use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::sys::time::TimeSpec;
 
 use super::Detector;
@@ -163,32 +163,27 @@ fn tablespace_volume(dir: &Path) -> Option<Problem> {
 
 /// As in `df`, the space that is reserved for root does not count.
 fn usage(path: &Path) -> Option<Usage> {
-    let stat = statvfs(path).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
-    let used = bytes(stat.blocks().saturating_sub(stat.blocks_free()));
-    Some(Usage { used, limit: used.saturating_add(bytes(stat.blocks_available())) })
+    let space = Space::of(path).ok()?;
+    Some(Usage { used: space.used_bytes, limit: space.used_bytes.saturating_add(space.free_bytes) })
 }
 
 /// The problem of the volume that contains `path`, if any.
 fn volume(volume: Volume, path: &Path) -> Option<Problem> {
     let problem = |state| Problem::Volume { volume, path: path.display().to_string(), state };
-    let stat = match statvfs(path) {
-        Ok(stat) => stat,
-        Err(errno) => {
+    let space = match Space::of(path) {
+        Ok(space) => space,
+        Err(error) => {
+            let errno = nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or_default());
             let cause = Diagnostic(errno.desc().to_owned());
             return Some(problem(VolumeState::Inaccessible(cause)));
         }
     };
     let mounts = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let has_failed = |device| is_read_only_after_error(&String::from_utf8_lossy(&mounts), device);
-    if stat.flags().contains(FsFlags::ST_RDONLY) || device(path).is_some_and(has_failed) {
+    if space.is_read_only || device(path).is_some_and(has_failed) {
         return Some(problem(VolumeState::ReadOnly));
     }
-    let block_size = stat.fragment_size();
-    let (total, free) = (
-        stat.blocks().saturating_mul(block_size),
-        stat.blocks_available().saturating_mul(block_size),
-    );
+    let Space { total_bytes: total, free_bytes: free, .. } = space;
     let needed = (total / 100 * MIN_FREE_PERCENT).min(1 << 30).max(MIN_FREE.min(total / 5));
     (free < needed)
         .then(|| problem(VolumeState::NearlyFull { free_mb: free >> 20, total_mb: total >> 20 }))

@@ -4,7 +4,6 @@ use howdah_core::Lsn;
 
 use super::{Manifest, Save, Transaction, segment_of};
 use crate::install::Install;
-use crate::tool::Tool;
 use crate::wal::history;
 use crate::wal::walscan::WalScan;
 
@@ -26,7 +25,8 @@ pub(super) async fn list_transactions(install: &Install, save: &Save, manifest: 
     if start > save.fork.lsn {
         manifest.unread = Some(format!("PostgreSQL had already removed the WAL before {start}"));
     }
-    let dump = Tool::new(install, "pg_waldump")
+    let dump = install
+        .tool("pg_waldump")
         .arg("--rmgr=Transaction")
         .path_arg("--path", &save.dest_dir)
         .arg(format!("--timeline={}", save.end.timeline))
