@@ -59,7 +59,7 @@ PGBACKREST_JOB_RETRY=0 exec {pgbackrest} "$@"
 /// The tests of the newest PostgreSQL use the newest pgBackRest.
 pub fn pgbackrest(cluster: &Cluster) -> Result<&'static str> {
     let major = cluster.test_env.major()?;
-    Ok(if major == howdah_postgres::versions::NEWEST { NEW_PGBACKREST } else { PGBACKREST })
+    Ok(if major == howdah_pgdata::versions::NEWEST { NEW_PGBACKREST } else { PGBACKREST })
 }
 
 /// Adds the section `backup` with these lines. Without a destination, [`directory`] is used.

@@ -1,4 +1,4 @@
-//! Kills an agent at a point of `howdah_postgres::failpoint`, or holds it there.
+//! Kills an agent at a point of `howdah_pgdata::failpoint`, or holds it there.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

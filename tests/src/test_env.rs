@@ -45,7 +45,7 @@ pub struct TestEnv {
 impl TestEnv {
     /// The version of the programs in `bin_dir`.
     pub fn major(&self) -> Result<u32> {
-        Ok(howdah_postgres::install::Install::at(&self.bin_dir)?.major)
+        Ok(howdah_pgdata::install::Install::at(&self.bin_dir)?.major)
     }
 
     /// Creates an empty directory and reserves a block of ports.

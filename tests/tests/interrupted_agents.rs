@@ -2,7 +2,7 @@
 //! report. After each change, the cluster must recover, no acknowledged write may be lost, and every server must be on a
 //! timeline that the replicated log has recorded.
 //!
-//! The points are those of `howdah_postgres::failpoint`, which needs the feature `fault-injection`. A point consists of
+//! The points are those of `howdah_pgdata::failpoint`, which needs the feature `fault-injection`. A point consists of
 //! a name and a stage. The name is that of a `Request` or, if the request proposes a `Command`, that of the command.
 
 use std::time::Instant;

@@ -71,7 +71,7 @@ fn check_warnings(dir: &Path) -> Result<()> {
     let first_fault = first_fault.context("no log shows the killed postmaster")?;
     let is_wrong = |line: &&str| {
         *line < first_fault
-            || line.contains("howdah_postgres::server::local::roles")
+            || line.contains("howdah_postgres::roles")
             || line.contains("report a bug")
             || line.contains("cannot connect to its PostgreSQL")
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_core::status::{MemberState, MemberStatus};
 use howdah_core::{Reason, WallTime};
 use howdah_node::NodeHandle;
-use howdah_postgres::hooks::Callback;
+use howdah_pgdata::hooks::Callback;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 
 use howdah_config::Config;
 use howdah_config::backup::Store;
+use howdah_pgdata::data::mounts::{self, Storage};
+use howdah_pgdata::data::{adopt, modes};
+use howdah_pgdata::install::data_major;
 use howdah_pki::Container;
-use howdah_postgres::install::data_major;
-use howdah_postgres::mounts::{self, Storage};
-use howdah_postgres::{adopt, modes};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access, geteuid};
 
@@ -78,7 +78,7 @@ pub fn prepare(config: &Config, major: u32) -> Result<(), DirectoryError> {
     }
     if let Some(from) = &config.postgresql.adopt_from {
         // It can contain the generated secret already.
-        let certificates = howdah_postgres::SideFile::Certificates.path(data_dir);
+        let certificates = howdah_pgdata::data::SideFile::Certificates.path(data_dir);
         let kept: Vec<&Path> =
             dirs.iter().map(|(dir, _)| *dir).chain([certificates.as_path()]).collect();
         let moved = adopt::move_data(from, data_dir, major, &kept);

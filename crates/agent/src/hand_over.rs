@@ -11,10 +11,10 @@ use howdah_core::member::host::Answer;
 use howdah_core::status::{ClusterView, MemberState};
 use howdah_core::{Ballot, Epoch, MemberName, Position};
 use howdah_node::NodeHandle;
+use howdah_pgdata::data::control::{ClusterControlState, ControlData};
+use howdah_pgdata::failpoint;
 use howdah_postgres::actions::{end_sessions, stop};
-use howdah_postgres::control::{ClusterControlState, ControlData};
-use howdah_postgres::failpoint;
-use howdah_postgres::local::RequestError;
+use howdah_postgres::error::RequestError;
 
 use crate::context::Context;
 

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use howdah_backup::worker;
-use howdah_config::{self as config, Config};
+use howdah_config as config;
+use howdah_config::Config;
 use howdah_core::{ClusterState, Lsn, MemberName, Problem};
 use howdah_node::NodeHandle;
-use howdah_postgres::local::{Cluster, LocalConfig, Role};
-use howdah_postgres::passfile::Secret;
+use howdah_pgdata::conf::passfile::Secret;
+use howdah_postgres::context::cluster::{Cluster, LocalConfig, Role};
 
 pub(crate) fn local_config(config: &Config) -> LocalConfig {
     let (pg, bootstrap) = (&config.postgresql, &config.bootstrap);

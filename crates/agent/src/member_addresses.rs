@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use howdah_core::ClusterState;
 use howdah_os::lookup::Lookup;
-use howdah_postgres::settings::MemberAddresses;
+use howdah_pgdata::conf::settings::MemberAddresses;
 
 use crate::context::Context;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::status::Detector;
-use howdah_postgres::local::RequestError;
+use howdah_postgres::error::RequestError;
 
 use crate::context::Context;
 

@@ -7,7 +7,7 @@ use howdah_core::Problem;
 use howdah_core::status::Detector;
 use howdah_core::text::Diagnostic;
 use howdah_node::clock;
-use howdah_postgres::hba::{HBA_FILE, HbaMode};
+use howdah_pgdata::conf::hba::{HBA_FILE, HbaMode};
 use howdah_proxy::Proxy;
 
 use crate::context::Context;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_core::{Settings, level};
-use howdah_postgres::local::RequestError;
+use howdah_postgres::error::RequestError;
 
 use crate::context::Context;
 use crate::local_postgres::local_config;

@@ -10,9 +10,9 @@ use howdah_core::member::host::Answer;
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::{ClusterState, Problem};
 use howdah_node::{Proposer, clock};
+use howdah_pgdata::files::IoContext as _;
 use howdah_postgres::actions::{checkpoint, end_sessions};
-use howdah_postgres::files::IoContext as _;
-use howdah_postgres::local::RequestError;
+use howdah_postgres::error::RequestError;
 use howdah_postgres::upgrade;
 use tokio::time::sleep;
 

@@ -112,7 +112,7 @@ fn without_colors(text: &str) -> String {
 
 /// The names and the ends of the logs of the local PostgreSQL, as they are.
 pub fn of_postgres(config: &Config) -> Vec<(String, String)> {
-    howdah_postgres::log_tails(&config.postgresql.data_dir)
+    howdah_pgdata::server::server_log::log_tails(&config.postgresql.data_dir)
 }
 
 pub(crate) async fn answer(node: &NodeHandle) -> Result<LogsResponse, Status> {

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use howdah_config::{PgbouncerConfig, parse_pgbouncer_address};
 use howdah_core::Epoch;
-use howdah_postgres::pgbouncer::Console;
-use howdah_postgres::session::SessionError;
+use howdah_pgdata::pgbouncer::Console;
+use howdah_pgdata::session::SessionError;
 use howdah_proxy::route::Topology;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};

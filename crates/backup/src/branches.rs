@@ -11,7 +11,7 @@ use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::recovery::TIMELINES_SKIPPED;
 use howdah_core::{HistoryEntry, Lsn, Timeline, WallTime};
-use howdah_postgres::history;
+use howdah_pgdata::wal::history;
 
 use crate::{BackupError, Contents, Engine, Result};
 

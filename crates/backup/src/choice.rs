@@ -8,7 +8,7 @@ use howdah_config::backup::BackupConfig;
 use howdah_core::cluster::backup::Target;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{Lsn, Timeline};
-use howdah_postgres::install::Install;
+use howdah_pgdata::install::Install;
 
 use crate::forecast::{Forecast, forecast};
 use crate::pgbackrest::PgBackRest;

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::cluster::backup::progress::Phase;
-use howdah_postgres::session;
-use howdah_postgres::tool::{Tool, ToolError};
+use howdah_pgdata::session;
+use howdah_pgdata::tool::{Tool, ToolError};
 use jiff::Timestamp;
 use tokio::time::Instant;
 

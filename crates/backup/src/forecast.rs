@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use howdah_core::Lsn;
 use howdah_core::cluster::backup::catalog::Catalog;
-use howdah_postgres::layout::entries;
+use howdah_pgdata::data::layout::entries;
 use jiff::Timestamp;
 
 use crate::plan::{Plan, Reader, Sample};

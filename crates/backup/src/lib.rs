@@ -19,12 +19,13 @@ pub mod worker;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-pub use contents::{Contents, Scope};
 use howdah_config::HostPort;
 use howdah_core::cluster::backup::catalog::Backup;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::{Position, Timeline};
-use howdah_postgres::local::RequestError;
+use howdah_postgres::error::RequestError;
+
+pub use contents::{Contents, Scope};
 
 /// The text is a message for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -43,17 +44,17 @@ macro_rules! from_request_error {
 
 from_request_error!(
     RequestError,
-    howdah_postgres::clone::CloneError,
-    howdah_postgres::control::ControlError,
-    howdah_postgres::files::FileError,
-    howdah_postgres::history::HistoryError,
-    howdah_postgres::session::SessionError,
-    howdah_postgres::tool::ToolError,
+    howdah_pgdata::data::clone::CloneError,
+    howdah_pgdata::data::control::ControlError,
+    howdah_pgdata::files::FileError,
+    howdah_pgdata::wal::history::HistoryError,
+    howdah_pgdata::session::SessionError,
+    howdah_pgdata::tool::ToolError,
     tokio::task::JoinError
 );
 
-impl From<howdah_postgres::walscan::WalScanError> for BackupError {
-    fn from(error: howdah_postgres::walscan::WalScanError) -> Self {
+impl From<howdah_pgdata::wal::walscan::WalScanError> for BackupError {
+    fn from(error: howdah_pgdata::wal::walscan::WalScanError) -> Self {
         Self(error.to_string())
     }
 }
@@ -151,7 +152,7 @@ pub trait Engine: Sync {
 
 /// The directory for the engine's configuration, the scripts and temporary files.
 pub fn work_dir(data_dir: &Path) -> PathBuf {
-    howdah_postgres::SideFile::Backup.path(data_dir)
+    howdah_pgdata::data::SideFile::Backup.path(data_dir)
 }
 
 /// The directory for the configuration, the locks and the temporary files of one store.
@@ -164,7 +165,7 @@ pub fn store_dir(data_dir: &Path, store: StoreName) -> PathBuf {
 
 /// The name of the file of the segment that begins at this position.
 pub fn file_name(segment: Position, segment_size: u64) -> String {
-    howdah_postgres::walscan::segment_name(
+    howdah_pgdata::wal::walscan::segment_name(
         segment.timeline,
         segment.lsn.0 / segment_size,
         segment_size,
@@ -175,7 +176,7 @@ pub fn file_name(segment: Position, segment_size: u64) -> String {
 pub fn create_dir(path: &Path) -> Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
 
-    use howdah_postgres::files::IoContext as _;
+    use howdah_pgdata::files::IoContext as _;
     Ok(std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -186,7 +187,7 @@ pub fn create_dir(path: &Path) -> Result<()> {
 /// Removes a directory, which can be large.
 pub async fn remove_dir(path: &Path) -> Result<()> {
     let path = path.to_owned();
-    Ok(howdah_os::spawn_blocking(move || howdah_postgres::files::remove_tree(&path)).await??)
+    Ok(howdah_os::spawn_blocking(move || howdah_pgdata::files::remove_tree(&path)).await??)
 }
 
 /// A time in microseconds since 1970.

@@ -12,18 +12,19 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-pub use config::Local;
 use howdah_core::Timeline;
 use howdah_core::cluster::backup::catalog::Backup;
 use howdah_core::cluster::backup::stores::StoreName;
-use howdah_postgres::tool::{Tool, ToolError};
-use howdah_postgres::{files, history, session};
-use messages::Messages;
+use howdah_pgdata::tool::{Tool, ToolError};
+use howdah_pgdata::wal::history;
+use howdah_pgdata::{files, session};
 use tokio::sync::watch;
 
 use crate::{
     BackupError, BackupOrder, Contents, Engine, OnPercent, Result, Scope, Tablespace, store_dir,
 };
+pub use config::Local;
+use messages::Messages;
 
 /// How long a command may make no progress.
 pub const STALL: Duration = Duration::from_secs(90);

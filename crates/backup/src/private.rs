@@ -11,10 +11,10 @@ use howdah_core::cluster::backup::BackupConflict;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_core::{Position, Timeline};
 use howdah_os::volume::free_bytes;
-use howdah_postgres::files::{self, IoContext as _};
-use howdah_postgres::install::Install;
-use howdah_postgres::layout::entries;
-use howdah_postgres::settings::quote;
+use howdah_pgdata::conf::settings::quote;
+use howdah_pgdata::data::layout::entries;
+use howdah_pgdata::files::{self, IoContext as _};
+use howdah_pgdata::install::Install;
 use jiff::Timestamp;
 
 use crate::choice::{Offer, Opened, Planner};

@@ -14,11 +14,12 @@ use howdah_core::cluster::backup::progress::Phase;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{RestorePlan, Target};
 use howdah_core::{HistoryEntry, Lsn, Timeline};
+use howdah_pgdata::data::clone::Destination;
+use howdah_pgdata::files;
+use howdah_pgdata::install::Install;
+use howdah_pgdata::wal::history;
 use howdah_postgres::actions::copy::until_nearly_full;
-use howdah_postgres::clone::Destination;
-use howdah_postgres::install::Install;
-use howdah_postgres::restored::{self, OfData, Recovery};
-use howdah_postgres::{files, history};
+use howdah_postgres::data_directory::restored::{self, OfData, Recovery};
 use jiff::Timestamp;
 
 use crate::branches::Restored;

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use howdah_os::volume::free_bytes;
-use howdah_postgres::files::{self, IoContext as _};
+use howdah_pgdata::files::{self, IoContext as _};
 
 use crate::{Result, work_dir};
 

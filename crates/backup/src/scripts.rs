@@ -9,7 +9,7 @@ use howdah_core::Position;
 use howdah_core::cluster::backup::Archive;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_postgres::files;
+use howdah_pgdata::files;
 
 use crate::pgbackrest::config_file;
 use crate::{Result, create_dir, file_name, work_dir};

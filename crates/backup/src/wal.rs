@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::{Lsn, Position};
-use howdah_postgres::files::{self, IoContext as _};
-use howdah_postgres::walscan::{Meaning, Record, WalScan};
+use howdah_pgdata::files::{self, IoContext as _};
+use howdah_pgdata::wal::walscan::{Meaning, Record, WalScan};
 
 use crate::{BackupError, Engine, Result, file_name};
 

@@ -10,10 +10,12 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use howdah_core::Settings;
+use howdah_pgdata::conf::judge;
+use howdah_pgdata::conf::settings::replaces_tls;
+use howdah_pgdata::conf::trial::{RefusedChange, Trial};
+use howdah_pgdata::data::datadir;
+use howdah_pgdata::versions;
 use howdah_pki::{Paths, TlsStore};
-use howdah_postgres::settings::replaces_tls;
-use howdah_postgres::trial::{RefusedChange, Trial};
-use howdah_postgres::{datadir, judge, versions};
 use nix::unistd::{Uid, User};
 
 use super::{Config, Finding, Place, Warning, network, parameters, paths};
@@ -452,7 +454,7 @@ fn can_enter(dir: &Path, user: &User) -> bool {
 /// Returns the major version that `--version` prints.
 fn major_of(program: &Path, user: &User) -> Result<u32, String> {
     let output =
-        howdah_postgres::tool::Tool::at(program.to_owned()).as_user(user).arg("--version").output();
+        howdah_pgdata::tool::Tool::at(program.to_owned()).as_user(user).arg("--version").output();
     let output = output.map_err(|error| error.to_string())?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let version =

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_postgres::hooks::{Callback, Hooks, Method, Script};
+use howdah_pgdata::hooks::{Callback, Hooks, Method, Script};
 
 use crate::keys::Kind;
 use crate::reader::Section;
@@ -65,7 +65,7 @@ fn recovery(section: &Section<'_>) -> BTreeMap<String, String> {
         let name = entry.key.to_ascii_lowercase();
         if crate::parameters::exists(&name) {
             let value = section.single(&entry.key, &entry.node)?.trim().to_owned();
-            if howdah_postgres::settings::quote(&name, &value).is_err() {
+            if howdah_pgdata::conf::settings::quote(&name, &value).is_err() {
                 let what = "contains a line break, or ends with a backslash";
                 section.error(&entry.key, what, "write it on one line");
             }

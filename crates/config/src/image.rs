@@ -7,8 +7,9 @@ pub(super) mod secrets;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use howdah_pgdata::data::{SideFile, adopt};
+use howdah_pgdata::versions;
 use howdah_pki::{Container, container};
-use howdah_postgres::{SideFile, adopt, versions};
 
 use crate::reader::{Report, Section};
 use crate::shared::RAFT_PORT;

@@ -46,8 +46,10 @@ pub fn import(sources: &Sources, partners: &[String]) -> Result<Imported, Config
     let added =
         as_before::add(&mut root, &unchanged, running.as_ref().ok().and_then(Option::as_ref));
     if sources.ask_postgres {
-        report.server_parameters =
-            howdah_postgres::judge::parameter_names(&unchanged.postgresql.bin_dir, &unchanged.user);
+        report.server_parameters = howdah_pgdata::conf::judge::parameter_names(
+            &unchanged.postgresql.bin_dir,
+            &unchanged.user,
+        );
     }
     let config = sections::read(&sources.named, &root, &report);
     for (key, value) in report.corrections.take() {

@@ -57,18 +57,19 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use addresses::{HostList, is_host};
-pub use error::{ConfigError, Finding, Warning};
-pub use explain::{Explanation, Layer, Values};
 use howdah_core::options::vip::Vip;
 use howdah_core::{MemberName, Profile, Settings, Timings};
+use howdah_pgdata::data::SideFile;
+use howdah_pgdata::data::initdb::FirstContents;
+use howdah_pgdata::hooks::Hooks;
 use howdah_pki::{
     Access, CaError, CertificateRequest, Container, Identity, Paths, Renewal, TlsStore,
     TlsStoreError,
 };
-use howdah_postgres::SideFile;
-use howdah_postgres::first_contents::FirstContents;
-use howdah_postgres::hooks::Hooks;
+
+pub use addresses::{HostList, is_host};
+pub use error::{ConfigError, Finding, Warning};
+pub use explain::{Explanation, Layer, Values};
 pub use image::secrets::create_secrets;
 pub use log::{LogConfig, LogFiles};
 pub use monitoring::{Webhook, WebhookFormat};
@@ -182,7 +183,7 @@ pub struct PostgresqlConfig {
     /// The directory of `postgres`, `initdb` and the other programs.
     pub bin_dir: PathBuf,
     /// Where those of other versions are. The version of the data can change while the member runs.
-    pub programs: howdah_postgres::install::Search,
+    pub programs: howdah_pgdata::install::Search,
     pub authentication: Authentication,
     /// Parameters of this member. The names are in lower case.
     pub parameters: BTreeMap<String, String>,
@@ -315,8 +316,10 @@ impl Config {
         // Minor releases and forks of PostgreSQL add parameters.
         if sources.ask_postgres
             && report.has_unknown_parameter.get()
-            && let Some(names) =
-                howdah_postgres::judge::parameter_names(&config.postgresql.bin_dir, &config.user)
+            && let Some(names) = howdah_pgdata::conf::judge::parameter_names(
+                &config.postgresql.bin_dir,
+                &config.user,
+            )
         {
             (config, report, root) = read_with(Some(names), dynamic.as_ref())?;
         }
@@ -408,7 +411,7 @@ impl Config {
     #[must_use]
     pub fn for_present_data(&self) -> Self {
         let mut config = self.clone();
-        let major = howdah_postgres::install::data_major(&self.postgresql.data_dir);
+        let major = howdah_pgdata::install::data_major(&self.postgresql.data_dir);
         if let Some(install) = major.and_then(|major| self.postgresql.programs.find(major).ok()) {
             config.postgresql.bin_dir = install.bin_dir;
         }
@@ -436,7 +439,7 @@ impl Config {
 
     /// The identity file of the data, and its copy.
     pub fn identity_files(&self) -> [PathBuf; 2] {
-        use howdah_postgres::identity;
+        use howdah_pgdata::data::identity;
         [identity::path(&self.postgresql.data_dir), self.raft.data_dir.join(identity::COPY)]
     }
 

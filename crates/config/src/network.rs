@@ -40,7 +40,8 @@ fn debian_cluster(port: u16) -> Option<String> {
     let (version, name) = data_dir.strip_prefix("/var/lib/postgresql/")?.split_once('/')?;
     let start =
         std::fs::read_to_string(format!("/etc/postgresql/{version}/{name}/start.conf")).ok()?;
-    let is_of_member = std::path::Path::new(data_dir).join(howdah_postgres::hba::HBA_FILE).exists();
+    let is_of_member =
+        std::path::Path::new(data_dir).join(howdah_pgdata::conf::hba::HBA_FILE).exists();
     (start.trim() != "disabled" && !is_of_member).then(|| {
         format!(
             "Debian's cluster {version}/{name} has this port: stop it with `systemctl disable --now postgresql`; to use \

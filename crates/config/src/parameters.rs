@@ -9,12 +9,11 @@ mod table;
 
 use std::collections::BTreeMap;
 
-use howdah_postgres::settings::AT_LEAST;
-use howdah_postgres::versions::{NEWEST, OLDEST};
+use howdah_pgdata::conf::settings::AT_LEAST;
+use howdah_pgdata::versions::{NEWEST, OLDEST};
 
 use super::reader::{Origin, Section, nearest};
 use super::value::{Entry, Place, Value};
-
 pub(crate) use table::needs_restart;
 
 /// Parameters that are ignored with a warning, because howdah sets them.
@@ -138,7 +137,7 @@ fn read_one(section: &Section<'_>, entry: &Entry) -> Option<(String, String)> {
     let has_certificate =
         || section.entries.iter().any(|other| other.key.eq_ignore_ascii_case("ssl_cert_file"));
     if name == "ssl_sni"
-        && howdah_postgres::settings::boolean(&value) == Some(true)
+        && howdah_pgdata::conf::settings::boolean(&value) == Some(true)
         && !has_certificate()
     {
         report.warn(
@@ -246,7 +245,7 @@ fn check_for_cluster(name: &str, value: &str) -> Result<(), check::Mistake> {
         return Err((what, "write replica or logical".to_owned()));
     }
     if let Some((_, required, why)) = REQUIRED_VALUES.iter().find(|(known, ..)| *known == name)
-        && howdah_postgres::settings::boolean(value) != Some(*required)
+        && howdah_pgdata::conf::settings::boolean(value) != Some(*required)
     {
         let what = format!("must not be `{value}`: {why}");
         return Err((what, "remove it".to_owned()));

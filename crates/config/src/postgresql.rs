@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 
 use howdah_core::cluster::settings::STANDBY_LIMITS;
-use howdah_postgres::SideFile;
-use howdah_postgres::install::{Search, data_major, search};
-use howdah_postgres::settings::max_socket_dir;
-use howdah_postgres::versions::{NEWEST, OLDEST};
+use howdah_pgdata::conf::settings::max_socket_dir;
+use howdah_pgdata::data::SideFile;
+use howdah_pgdata::install::{Search, data_major, search};
+use howdah_pgdata::versions::{NEWEST, OLDEST};
 
 use super::addresses::{self, HostList, host_port, parse_connect_address};
-use super::keys;
 use super::reader::{Origin, Section};
 use super::{
-    Authentication, Config, HostPort, PostgresqlConfig, RaftConfig, Role, hba, hooks, options,
-    parameters, password,
+    Authentication, Config, HostPort, PostgresqlConfig, RaftConfig, Role, hba, hooks, keys,
+    options, parameters, password,
 };
 
 const PORT: u16 = 5432;

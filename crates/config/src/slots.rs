@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use howdah_core::cluster::settings::PermanentSlot;
-use howdah_postgres::slots::is_free_name;
+use howdah_pgdata::slots::is_free_name;
 
 use crate::reader::Section;
 use crate::value::{Entry, Node, Value};

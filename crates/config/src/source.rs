@@ -10,8 +10,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use howdah_pgdata::conf::hba::HBA_FILE;
 use howdah_pki::Container;
-use howdah_postgres::hba::HBA_FILE;
 
 use super::error::{ConfigError, Finding};
 use super::reader::{Origin, Report};

@@ -1,8 +1,9 @@
 //! The section `bootstrap.dcs.standby_cluster`.
 
 use howdah_core::cluster::standby_cluster::{SourceHost, StandbyCluster};
-use howdah_postgres::clone::Source;
-use howdah_postgres::{install, judge, settings, source};
+use howdah_pgdata::conf::{judge, settings};
+use howdah_pgdata::data::clone::Source;
+use howdah_pgdata::install;
 use serde_json::{Value, json};
 
 use crate::reader::Section;
@@ -138,7 +139,12 @@ impl Config {
             let finding = |what: String, remedy: &str| {
                 self.finding(&format!("{PATH}.host"), what, remedy.to_owned())
             };
-            match source::ask_as(&pg.bin_dir, &user, &server, role.password.as_ref()?.reveal()) {
+            match howdah_pgdata::identify::ask_as(
+                &pg.bin_dir,
+                &user,
+                &server,
+                role.password.as_ref()?.reveal(),
+            ) {
                 Ok(Ok(found)) => pg.programs.find_as(found.major, &user).err().map(|why| {
                     finding(
                         format!("{host} runs PostgreSQL {}: {why}", found.major),

@@ -84,7 +84,7 @@ fn is_exposed(file: &Path) -> bool {
 }
 
 fn derived(section: &Section<'_>, data_dir: &Path) -> (Option<Paths>, Option<PathBuf>) {
-    let dir = howdah_postgres::SideFile::Certificates.path(data_dir);
+    let dir = howdah_pgdata::data::SideFile::Certificates.path(data_dir);
     let (paths, ca_key) = (Paths::in_dir(&dir), dir.join(howdah_pki::ca::CA_KEY));
     for (key, path) in
         [("ca", &paths.ca), ("cert", &paths.cert), ("key", &paths.key), ("ca_key", &ca_key)]

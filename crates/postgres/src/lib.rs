@@ -13,29 +13,26 @@
 //! functions that link or remove many files, on a blocking thread.
 
 pub mod actions;
-mod conf;
-mod data;
-pub mod failpoint;
-pub mod files;
+pub mod clients;
+pub mod configuration;
+pub mod context;
+pub mod data_directory;
+pub mod details;
+pub mod diagnosis;
+pub mod error;
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod hooks;
-pub mod install;
-mod server;
+pub mod local;
+mod lock;
+pub mod log_copy;
+pub mod probes;
+pub mod problems;
+pub mod proofs;
+pub mod provision;
+pub mod roles;
+pub mod server;
+pub mod sessions;
+pub mod slots;
 pub mod source;
-pub mod tool;
+pub mod statistics;
 pub mod upgrade;
-pub mod versions;
-mod wal;
-
-// What other crates and the tests use of the folders.
-pub use conf::{args, hba, judge, passfile, prepare, running, settings, sockets, trial};
-pub use data::{
-    SideFile, adopt, clone, control, datadir, first_contents, identity, initdb, layout, lock,
-    modes, mounts, restored, rewind, signals, stand_in, swap,
-};
-pub use server::server_log::log_tails;
-pub use server::{
-    clients, local, pgbouncer, problems, procs, provision, roles, session, slots, statistics,
-};
-pub use wal::{archived, history, saved_wal, walscan};

@@ -1,7 +1,7 @@
 //! Values that are written to PostgreSQL's configuration files and connection strings.
 
 use howdah_core::{DataId, MemberName};
-use howdah_postgres::settings::{
+use howdah_pgdata::conf::settings::{
     application_name, clean_auto_conf, conninfo_value, parse_application_name, parse_sync_names,
     quote, sync_names, with_include,
 };

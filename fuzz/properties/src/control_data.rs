@@ -1,6 +1,6 @@
 //! The output of `pg_controldata`.
 
-use howdah_postgres::control::{ClusterControlState, ControlData, ControlError};
+use howdah_pgdata::data::control::{ClusterControlState, ControlData, ControlError};
 
 use crate::text;
 

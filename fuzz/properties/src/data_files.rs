@@ -1,9 +1,10 @@
 //! The identity file, the manifest of saved WAL, the links of a major upgrade, and the names of WAL segments.
 
 use howdah_core::DataId;
-use howdah_postgres::fuzzing::{identity, identity_file, linked_paths};
-use howdah_postgres::history::timeline_of;
-use howdah_postgres::saved_wal::{Manifest, segment_of};
+use howdah_pgdata::fuzzing::{identity, identity_file};
+use howdah_pgdata::wal::history::timeline_of;
+use howdah_pgdata::wal::saved_wal::{Manifest, segment_of};
+use howdah_postgres::fuzzing::linked_paths;
 
 /// Some of the segment sizes that PostgreSQL supports.
 const SIZES: [u64; 3] = [1 << 20, 16 << 20, 1 << 30];

@@ -1,7 +1,7 @@
 //! PostgreSQL's timeline history files.
 
 use howdah_core::Timeline;
-use howdah_postgres::history::{self, HistoryError, render};
+use howdah_pgdata::wal::history::{self, HistoryError, render};
 
 use crate::text;
 

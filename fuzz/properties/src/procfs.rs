@@ -2,7 +2,7 @@
 
 use howdah_guard::fuzzing::control_group;
 use howdah_os::process::Stat;
-use howdah_postgres::procs::{Children, Kind, Proc, kind};
+use howdah_pgdata::server::procs::{Children, Kind, Proc, kind};
 
 use crate::{parts, text};
 

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use howdah_postgres::fuzzing::probe;
-use howdah_postgres::session::SessionError;
+use howdah_pgdata::fuzzing::probe;
+use howdah_pgdata::session::SessionError;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::Builder;
 

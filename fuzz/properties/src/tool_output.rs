@@ -3,8 +3,8 @@
 
 use howdah_backup::pgbackrest::messages;
 use howdah_core::Lsn;
-use howdah_postgres::fuzzing::{has_tls, progress, source_identity, transaction};
-use howdah_postgres::versions::major_of;
+use howdah_pgdata::fuzzing::{has_tls, progress, source_identity, transaction};
+use howdah_pgdata::versions::major_of;
 
 use crate::text;
 

@@ -5,7 +5,7 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 use howdah_core::{Lsn, Position, Timeline};
-use howdah_postgres::walscan::{Meaning, Record, RecordCursor, WalScan, WalScanError};
+use howdah_pgdata::wal::walscan::{Meaning, Record, RecordCursor, WalScan, WalScanError};
 
 use crate::draw::Draw;
 

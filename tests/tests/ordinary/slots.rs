@@ -54,7 +54,7 @@ async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
 async fn permanent_slots_follow_the_leader() -> Result<()> {
     let options = Options::synchronous("quorum", true).and(", slots: {backup: {type: physical}}");
     let mut cluster = Cluster::new("slots", options)?;
-    let needs_level = !howdah_postgres::versions::decodes_on_demand(cluster.test_env.major()?);
+    let needs_level = !howdah_pgdata::versions::decodes_on_demand(cluster.test_env.major()?);
     if needs_level {
         cluster.options.dcs += ", postgresql: {parameters: {wal_level: logical}}";
     }

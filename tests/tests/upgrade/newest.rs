@@ -1,7 +1,7 @@
 //! The heavy cluster is upgraded to the newest version under load, with a tablespace and a subscriber.
 
 use anyhow::{Result, ensure};
-use howdah_postgres::versions::NEWEST;
+use howdah_pgdata::versions::NEWEST;
 use howdah_tests::backups::{self, NEW_PGBACKREST, PGBACKREST, backed_up};
 use howdah_tests::cluster::printed;
 use howdah_tests::subscriber::{self, Subscriber};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use howdah_postgres::versions::NEWEST;
+use howdah_pgdata::versions::NEWEST;
 use howdah_rpc::control::UpgradeRequest;
 use howdah_rpc::control::upgrade_request::Action;
 use howdah_tests::versions::{self, check_version, install, upgrade};

@@ -16,8 +16,8 @@ use howdah_core::status::{
 use howdah_core::text::plain;
 use howdah_core::{ClusterState, Position, WallTime, level};
 use howdah_node::{OwnLease, clock};
-use howdah_postgres::local::ServerDetails;
-use howdah_postgres::session::Replication;
+use howdah_pgdata::session::Replication;
+use howdah_postgres::details::ServerDetails;
 use howdah_postgres::statistics::Statistics;
 
 use super::ControlLoop;

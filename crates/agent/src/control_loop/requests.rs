@@ -10,12 +10,13 @@ use howdah_core::Command;
 use howdah_core::member::host::{Answer, Event, Request, TaskId};
 use howdah_core::text::Diagnostic;
 use howdah_node::{Proposer, clock};
+use howdah_pgdata::failpoint;
+use howdah_pgdata::wal::history;
 use howdah_postgres::actions::{
     admit_clients, checkpoint, compare_wal, copy, end_sessions, fetch_wal, follow, promise,
     promote, rebuild, start, stop, sync_standbys,
 };
-use howdah_postgres::local::RequestError;
-use howdah_postgres::{failpoint, history};
+use howdah_postgres::error::RequestError;
 
 use super::ControlLoop;
 use crate::context::Context;

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use howdah_node::NodeHandle;
-use howdah_postgres::saved_wal::{Manifest, all_manifests};
+use howdah_pgdata::wal::saved_wal::{Manifest, all_manifests};
 use howdah_rpc::control::{LostResponse, LostTransaction, Rescue};
 use tonic::Status;
 

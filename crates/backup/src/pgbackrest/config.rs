@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use howdah_config::Secret;
 use howdah_config::backup::{BackupConfig, S3Key, Store};
+use howdah_pgdata::data::SideFile;
 use howdah_pki::Paths;
-use howdah_postgres::SideFile;
 
 use super::config_file;
 use crate::{BackupError, BackupOrder, Remote, Result, store_dir};

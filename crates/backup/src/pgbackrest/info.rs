@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use howdah_core::cluster::backup::catalog::{Backup, Flaw, Segments};
 use howdah_core::{Lsn, Position, Timeline, WallTime};
-use howdah_postgres::saved_wal::segment_of;
+use howdah_pgdata::wal::saved_wal::segment_of;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, TryStreamExt as _};
 use howdah_core::cluster::backup::catalog::Segments;
 use howdah_core::{Lsn, Position, Timeline, WallTime};
-use howdah_postgres::history::timeline_of;
+use howdah_pgdata::wal::history::timeline_of;
 use tokio::time::timeout;
 
 use super::{PgBackRest, info};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_postgres::tool::Tool;
+use howdah_pgdata::tool::Tool;
 use jiff::Timestamp;
 
 use super::{ANSWER, PgBackRest};

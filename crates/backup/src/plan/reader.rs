@@ -10,10 +10,10 @@ use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::{HistoryEntry, Lsn};
 use howdah_os::volume::free_bytes;
-use howdah_postgres::control::ControlData;
-use howdah_postgres::files::{self, IoContext as _};
-use howdah_postgres::stand_in;
-use howdah_postgres::walscan::{Meaning, Record};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::files::{self, IoContext as _};
+use howdah_pgdata::wal::walscan::{Meaning, Record};
+use howdah_postgres::data_directory::stand_in;
 
 use crate::recovery::{Site, stops_before, working_segments};
 use crate::{BackupError, Contents, Engine, Result, file_name, wal, work_dir};

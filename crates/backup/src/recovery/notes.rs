@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use howdah_core::Lsn;
 use howdah_core::cluster::backup::Target;
-use howdah_postgres::walscan::{Meaning, Patch, Record};
+use howdah_pgdata::wal::walscan::{Meaning, Patch, Record};
 
 use super::settings::highest;
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use howdah_postgres::clone::Destination;
-use howdah_postgres::layout::{Place, Stage};
+use howdah_pgdata::data::clone::Destination;
+use howdah_pgdata::data::layout::{Place, Stage};
 
 use crate::{BackupError, Result, create_dir, remove_dir};
 

@@ -8,8 +8,8 @@ use howdah_core::Lsn;
 use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
-use howdah_postgres::control::ControlData;
-use howdah_postgres::install::Install;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::install::Install;
 
 use super::Until;
 use super::feed::RESTORE_COMMAND;

@@ -11,9 +11,12 @@ use howdah_core::cluster::election::fetch::Fetch;
 use howdah_core::member::host::Answer;
 use howdah_core::{Lsn, Position};
 use howdah_node::NodeHandle;
+use howdah_pgdata::data::layout;
+use howdah_pgdata::files;
+use howdah_pgdata::wal::history;
 use howdah_postgres::actions::fetch_wal::{self, Incoming};
-use howdah_postgres::local::{LocalPostgres, RequestError};
-use howdah_postgres::{files, history, layout};
+use howdah_postgres::error::RequestError;
+use howdah_postgres::local::LocalPostgres;
 
 use super::store;
 use crate::pgbackrest::PgBackRest;

@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use howdah_config::backup::{BackupConfig, FirstData};
 use howdah_core::Timeline;
 use howdah_node::clock;
+use howdah_pgdata::data::initdb::NEW_DATA;
+use howdah_pgdata::data::layout::{Place, Stage};
+use howdah_pgdata::files;
 use howdah_postgres::actions::rebuild;
-use howdah_postgres::initdb::NEW_DATA;
-use howdah_postgres::layout::{Place, Stage};
-use howdah_postgres::{files, source};
+use howdah_postgres::source;
 
 use super::{LocalBackups, settings, store};
 use crate::choice::{Offer, Opened, Planner};

@@ -9,7 +9,7 @@ use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, MemberName, Position};
 use howdah_postgres::actions::{copy, rebuild};
-use howdah_postgres::local::RequestError;
+use howdah_postgres::error::RequestError;
 use howdah_postgres::source;
 use tokio::time::Instant;
 

@@ -6,8 +6,8 @@ use howdah_core::Position;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::status::MemberState;
 use howdah_os::spawn_blocking;
-use howdah_postgres::archived;
-use howdah_postgres::control::ControlData;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::wal::archived;
 use tokio::time::sleep;
 
 use super::{QUERY_LIMIT, Worker};

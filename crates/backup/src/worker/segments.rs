@@ -8,8 +8,8 @@ use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{Archive, BackupCommand, Progress};
 use howdah_core::{Epoch, Position, Timeline};
 use howdah_node::clock;
-use howdah_postgres::files::{self, IoContext as _};
-use howdah_postgres::history;
+use howdah_pgdata::files::{self, IoContext as _};
+use howdah_pgdata::wal::history;
 
 use super::{Worker, propose, store};
 use crate::branches::Restored;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use howdah_core::cluster::backup::{Progress, Task};
 use howdah_core::{Lsn, Position, Timeline};
 use howdah_os::volume::free_bytes;
-use howdah_postgres::layout::tablespace_links;
-use howdah_postgres::swap;
+use howdah_pgdata::data::layout::tablespace_links;
+use howdah_pgdata::data::swap;
 use tokio::time::sleep;
 
 use super::{TICK, Worker, store};
@@ -53,7 +53,7 @@ impl Worker {
                 scripts::write_history(&history, &path)?;
             } else if state.backups.archive.is_none() && !state.upgrades.is_unused() {
                 // It describes the WAL of another major version.
-                howdah_postgres::files::remove_if_there(&history)?;
+                howdah_pgdata::files::remove_if_there(&history)?;
             }
             if state.backups.running.as_ref().is_some_and(|run| run.task == Task::Discard) {
                 swap::remove_kept_data(&data_dir)?;

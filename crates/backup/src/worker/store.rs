@@ -7,7 +7,7 @@ use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::{ClusterState, MemberName};
 use howdah_node::{NodeHandle, StatusStore};
-use howdah_postgres::modes::with_private_key;
+use howdah_pgdata::data::modes::with_private_key;
 
 use crate::contents::Logged;
 use crate::pgbackrest::{Local, PgBackRest};

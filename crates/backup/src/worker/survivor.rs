@@ -12,9 +12,10 @@ use howdah_core::status::Detector;
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Lsn, Position, Problem, Timeline, WallTime};
 use howdah_node::NodeHandle;
-use howdah_postgres::control::ControlData;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::files;
+use howdah_pgdata::wal::history;
 use howdah_postgres::local::LocalPostgres;
-use howdah_postgres::{files, history};
 
 use super::store;
 use crate::branches::Branch;

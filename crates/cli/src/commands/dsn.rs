@@ -125,7 +125,7 @@ fn verification(
     // Before version 15, libpq does not compare IP addresses. The server's version is the best guess of the client's.
     let is_comparable = |it: &&MemberReport| {
         it.server_version
-            .is_some_and(|number| howdah_postgres::versions::compares_ip_addresses(number / 10_000))
+            .is_some_and(|number| howdah_pgdata::versions::compares_ip_addresses(number / 10_000))
             || dsn::host_and_port(&it.host).0.parse::<IpAddr>().is_err()
     };
     // A proxy forwards to the server of another member, whose certificate names only its own host.

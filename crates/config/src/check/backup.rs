@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use howdah_postgres::tool::Tool;
+use howdah_pgdata::tool::Tool;
 use nix::unistd::User;
 
 use super::Checker;

@@ -4,10 +4,10 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use howdah_pgdata::conf::judge::{Judge, Parameters};
+use howdah_pgdata::conf::settings::replaces_tls;
+use howdah_pgdata::versions;
 use howdah_pki::check::pem_format;
-use howdah_postgres::judge::{Judge, Parameters};
-use howdah_postgres::settings::replaces_tls;
-use howdah_postgres::versions;
 use nix::unistd::User;
 
 use super::Checker;

@@ -110,7 +110,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     report.origin.set(Origin::Edit);
     let pg = config.map(|config| (&config.postgresql.bin_dir, &config.user));
     report.server_parameters =
-        pg.and_then(|(dir, user)| howdah_postgres::judge::parameter_names(dir, user));
+        pg.and_then(|(dir, user)| howdah_pgdata::conf::judge::parameter_names(dir, user));
     let mut root = node(&json!({ "bootstrap": { "dcs": document } }));
     translate::cluster_wide(&mut root, &report);
     let section = Section::root(&report, &root).section("bootstrap");
@@ -119,8 +119,8 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     section.report_unknown_keys();
     check_rules(&settings, &report);
     super::overruled::warn(&settings, config, &report);
-    let major = config.and_then(|it| howdah_postgres::install::data_major(&it.postgresql.data_dir));
-    if !major.is_some_and(howdah_postgres::versions::decodes_on_demand) {
+    let major = config.and_then(|it| howdah_pgdata::install::data_major(&it.postgresql.data_dir));
+    if !major.is_some_and(howdah_pgdata::versions::decodes_on_demand) {
         check_wal_level(&settings, current, &report);
     }
     check_source(&settings, current, config, &report);

@@ -2,8 +2,8 @@
 
 use howdah_core::Settings;
 use howdah_core::cluster::sync::choose::Mode;
-use howdah_postgres::settings::{PgSettings, overruled, replaces_tls};
-use howdah_postgres::versions::OLDEST;
+use howdah_pgdata::conf::settings::{PgSettings, overruled, replaces_tls};
+use howdah_pgdata::versions::OLDEST;
 
 use super::edit::{PARAMETERS, PREFIX};
 use crate::Config;

@@ -1,14 +1,14 @@
 //! Adds and removes keys so that the result has the effect that the original had in Patroni.
 
-use howdah_postgres::running::Running;
+use howdah_pgdata::conf::running::Running;
 
 use super::text_node;
 use crate::keys::patroni::ONLY_CLUSTER_WIDE;
 use crate::reader::Report;
 use crate::secret::shown_parameter;
-use crate::takeover::{self, parameters::Cause};
+use crate::takeover::parameters::Cause;
 use crate::value::{Node, Place, Value};
-use crate::{Config, Finding, PATRONI_VERSION};
+use crate::{Config, Finding, PATRONI_VERSION, takeover};
 
 const SOCKETS: &str = "unix_socket_directories";
 

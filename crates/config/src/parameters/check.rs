@@ -1,6 +1,6 @@
 //! Checks a value in the same way as PostgreSQL's own parser.
 
-use howdah_postgres::settings::boolean;
+use howdah_pgdata::conf::settings::boolean;
 
 use super::super::units;
 use super::table::{Kind, Row};

@@ -33,8 +33,8 @@ fn value_is_accepted_if_one_version_accepts_it() {
 /// Includes versions that are not installed on this machine.
 #[test]
 fn every_version_accepts_the_settings_that_howdah_writes() {
-    use howdah_postgres::settings::{Dynamic, PgSettings, RoleNames, render_conf};
-    for major in howdah_postgres::versions::OLDEST..=howdah_postgres::versions::NEWEST {
+    use howdah_pgdata::conf::settings::{Dynamic, PgSettings, RoleNames, render_conf};
+    for major in howdah_pgdata::versions::OLDEST..=howdah_pgdata::versions::NEWEST {
         let settings = PgSettings {
             data_dir: "/pg/main".into(),
             listen: "0.0.0.0".into(),

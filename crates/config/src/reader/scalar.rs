@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use howdah_postgres::hooks::Script;
+use howdah_pgdata::hooks::Script;
 
 use super::{Section, boolean};
 use crate::keys::{self, Kind};

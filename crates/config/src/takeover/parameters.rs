@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use howdah_postgres::running::{Parameter, Running};
-use howdah_postgres::settings::{AT_LEAST, PgSettings, SetBy, planned, replaces_tls};
-use howdah_postgres::{install, versions};
+use howdah_pgdata::conf::running::{Parameter, Running};
+use howdah_pgdata::conf::settings::{AT_LEAST, PgSettings, SetBy, planned, replaces_tls};
+use howdah_pgdata::{install, versions};
 
 use crate::parameters::{is_same, is_settable};
 use crate::secret::shown_parameter;
@@ -68,7 +68,7 @@ fn written(config: &Config) -> BTreeMap<String, (String, SetBy)> {
         (
             "recovery_init_sync_method",
             "syncfs",
-            howdah_postgres::layout::supports_syncfs(&pg.data_dir),
+            howdah_pgdata::data::layout::supports_syncfs(&pg.data_dir),
         ),
         ("ssl", "on", settings.parameters.iter().any(|(name, value)| replaces_tls(name, value))),
         ("sync_replication_slots", "on", has_slots),

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use howdah_core::Epoch;
+use howdah_pgdata::conf::hba::HbaMode;
 
-use crate::conf::hba::HbaMode;
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 const SESSION_LIMIT: Duration = Duration::from_secs(10);
 /// The time in which the clients that have waited for a new primary log in and commit.

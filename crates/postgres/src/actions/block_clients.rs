@@ -9,12 +9,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::Epoch;
+use howdah_pgdata::conf::hba::HbaMode;
+use howdah_pgdata::server::procs::{Children, Kind};
+use howdah_pgdata::session::Session;
 use nix::libc;
 
-use crate::conf::hba::HbaMode;
-use crate::server::local::{LocalPostgres, Processes, RequestError};
-use crate::server::procs::{Children, Kind};
-use crate::server::session::Session;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
+use crate::server::Processes;
 
 /// Time limit for a reload and the termination of all older sessions.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);

@@ -5,7 +5,9 @@ use std::time::Duration;
 use howdah_core::member::host::Answer;
 
 use super::sync_standbys::current_setting;
-use crate::server::local::{Activity, LocalPostgres, RequestError, Work};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
+use crate::server::activity::{Activity, Work};
 
 /// The highest `statement_timeout`, about 25 days.
 const UNLIMITED: Duration = Duration::from_millis(i32::MAX as u64);

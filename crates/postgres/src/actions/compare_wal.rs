@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::{HistoryEntry, MemberName, Position};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::rewind;
+use howdah_pgdata::wal::wal_sample::Sample;
 
 use super::rebuild::rewind_source;
-use crate::data::control::ControlData;
-use crate::data::rewind;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::wal::wal_sample::Sample;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Time limit for each call to the leader's PostgreSQL.
 const LIMIT: Duration = Duration::from_secs(5);

@@ -8,18 +8,19 @@ use howdah_core::message::size;
 use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, MemberName};
 use howdah_os::volume::Space;
+use howdah_pgdata::data::clone::{self, Destination, Progress, Source};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::datadir::Marker;
+use howdah_pgdata::data::{layout, rewind, swap};
+use howdah_pgdata::install;
+use howdah_pgdata::slots::{self, slot_name};
+use howdah_pgdata::wal::kept_wal;
 use tokio::sync::watch;
 
 use super::rebuild::{link_wal_dir, require_tablespaces, rewind_source, save_diverged_before_copy};
 use super::until_epoch_ends;
-use crate::data::clone::{self, Destination, Progress, Source};
-use crate::data::control::ControlData;
-use crate::data::datadir::Marker;
-use crate::data::{layout, rewind, swap};
-use crate::install;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::slots::{self, slot_name};
-use crate::wal::kept_wal;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// A copy leaves this many bytes free, because the replicated log may be on the same volume.
 const MIN_FREE: u64 = 16 << 20;

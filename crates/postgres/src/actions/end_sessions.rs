@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::status::ClientSession;
+use howdah_pgdata::server::process::state;
+use howdah_pgdata::session::Session;
 use nix::libc;
 use tokio::time::{Instant, sleep};
 
-use crate::server::local::{LocalPostgres, RequestError, process_state};
-use crate::server::session::Session;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
@@ -28,7 +30,7 @@ impl Ending {
     /// Whether none of the remaining processes has ended, or has used a disk, for `limit`.
     pub fn is_stuck(&mut self, left: &[i32], limit: Duration) -> bool {
         let has_shrunk = std::mem::replace(&mut self.left, left.len()) > left.len();
-        if has_shrunk || left.iter().any(|pid| process_state(*pid) == Some('D')) {
+        if has_shrunk || left.iter().any(|pid| state(*pid) == Some('D')) {
             self.progressed = Instant::now();
         }
         !left.is_empty() && self.progressed.elapsed() >= limit
@@ -43,13 +45,13 @@ async fn terminate(
     for session in &sessions {
         tracing::info!(%session, "terminating a session");
         match postgres.server.signal(session.pid, libc::SIGTERM, None).await {
-            Err(why) if process_state(session.pid).is_some() => return Err(why),
+            Err(why) if state(session.pid).is_some() => return Err(why),
             _ => {}
         }
     }
     let (timings, began, mut ending) = (postgres.timings(), Instant::now(), Ending::new());
     loop {
-        sessions.retain(|session| process_state(session.pid).is_some());
+        sessions.retain(|session| state(session.pid).is_some());
         let left: Vec<i32> = sessions.iter().map(|session| session.pid).collect();
         if left.is_empty()
             || ending.is_stuck(&left, timings.sessions_end)

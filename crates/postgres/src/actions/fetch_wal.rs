@@ -10,15 +10,16 @@ use std::path::{Path, PathBuf};
 
 use howdah_core::cluster::election::fetch::Fetch;
 use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::layout;
+use howdah_pgdata::files::{self, FileError, IoContext as _};
+use howdah_pgdata::wal::history;
+use howdah_pgdata::wal::walscan::{WalScan, WalScanError, segment_name};
 use tokio::fs::File;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncSeekExt as _, BufReader, Take};
 
-use crate::data::control::ControlData;
-use crate::data::layout;
-use crate::files::{self, FileError, IoContext as _};
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::wal::history;
-use crate::wal::walscan::{WalScan, WalScanError, segment_name};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 const DIRECTORY: &str = "howdah_fetched";
 const BUFFER_BYTES: usize = 1 << 20;

@@ -2,10 +2,11 @@
 
 use howdah_core::member::cascade::WalSource;
 use howdah_core::member::host::Upstream;
+use howdah_pgdata::conf::hba::HbaMode;
+use howdah_pgdata::conf::settings::{self, Dynamic, Follow, application_name};
 
-use crate::conf::hba::HbaMode;
-use crate::conf::settings::{self, Dynamic, Follow, application_name};
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Changes the upstream server of the running standby.
 pub async fn follow(postgres: &LocalPostgres, upstream: &Upstream) -> Result<(), RequestError> {

@@ -26,7 +26,8 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Returns when the epoch has ended. Work that depends on its leader is then given up: that leader may hang, and this
 /// member may have to vote.

@@ -9,11 +9,13 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 use howdah_core::member::host::Answer;
+use howdah_pgdata::conf::hba::HbaMode;
 use tokio::time::Instant;
 
 use super::block_clients;
-use crate::conf::hba::HbaMode;
-use crate::server::local::{LocalPostgres, Processes, RequestError};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
+use crate::server::Processes;
 
 /// A WAL receiver that has not ended after this time hangs.
 const WALRECEIVER_LIMIT: Duration = Duration::from_secs(2);

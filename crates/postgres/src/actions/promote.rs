@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, Problem, Timeline};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::failpoint;
+use howdah_pgdata::session::{Probe, Session};
 use tokio::time::Instant;
 
 use super::block_clients;
-use crate::data::control::ControlData;
-use crate::failpoint;
-use crate::server::local::{Activity, LocalPostgres, RequestError, Work};
-use crate::server::problems::Detector;
-use crate::server::session::{Probe, Session};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
+use crate::problems::Detector;
+use crate::server::activity::{Activity, Work};
 
 /// Time limit for opening a session.
 const SESSION_LIMIT: Duration = Duration::from_secs(5);

@@ -12,22 +12,21 @@ use std::time::Duration;
 use howdah_core::member::Origin;
 use howdah_core::member::host::{Access, Answer, ServerStatus};
 use howdah_core::{Epoch, MemberName, Position, Timeline};
+use howdah_pgdata::conf::hba::HbaMode;
+use howdah_pgdata::conf::settings::PgSettings;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::datadir::{self, DataDir, Marker};
+use howdah_pgdata::data::identity::{self, Loaded};
+use howdah_pgdata::data::initdb::{self, FirstContents, InitdbOptions};
+use howdah_pgdata::data::{clone, kept_log, rewind};
+use howdah_pgdata::files::{FileError, IoContext as _};
+use howdah_pgdata::wal::kept_wal::{self, KeptWal};
+use howdah_pgdata::wal::saved_wal::{self, Save, save_divergent_wal};
 
 use super::start::{self, isolation};
 use super::{stop, until_epoch_ends};
-use crate::conf::hba::HbaMode;
-use crate::conf::settings::PgSettings;
-use crate::data::control::ControlData;
-use crate::data::datadir::{self, DataDir, Marker};
-use crate::data::first_contents::FirstContents;
-use crate::data::identity::{self, Loaded};
-use crate::data::initdb::{self, InitdbOptions};
-use crate::data::kept_log;
-use crate::data::{clone, rewind};
-use crate::files::{FileError, IoContext as _};
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::wal::kept_wal::{self, KeptWal};
-use crate::wal::saved_wal::{self, Save, save_divergent_wal};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// At most this much diverged WAL is saved.
 const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
@@ -45,7 +44,8 @@ pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
     if postgres.context.config.first_contents != FirstContents::default() {
         let settings = PgSettings { data_dir: to.new_data(), ..postgres.configuration.settings() };
         let password = postgres.context.config.superuser_password.as_ref();
-        Box::pin(postgres.context.config.first_contents.fill(
+        Box::pin(crate::local::first_contents::fill(
+            &postgres.context.config.first_contents,
             postgres.install(),
             &settings,
             password,
@@ -245,8 +245,8 @@ pub async fn save_diverged_before_copy(
     epoch: Epoch,
 ) -> Result<bool, RequestError> {
     // The WAL of another major version belongs to another history. The member's decision says whether such data is kept.
-    let majors =
-        crate::install::data_major(&postgres.data_dir()).zip(postgres.state().postgres_major());
+    let majors = howdah_pgdata::install::data_major(&postgres.data_dir())
+        .zip(postgres.state().postgres_major());
     if majors.is_some_and(|(own, of_cluster)| own != of_cluster) {
         return Ok(true);
     }

@@ -3,15 +3,16 @@
 use std::path::Path;
 
 use howdah_core::MemberName;
+use howdah_pgdata::data::clone::Source;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::datadir::Marker;
+use howdah_pgdata::data::initdb::NEW_DATA;
+use howdah_pgdata::files::{self, FileError};
+use howdah_pgdata::hooks::{Method, OUTPUT_IS_IN_LOG};
 
-use crate::data::clone::Source;
-use crate::data::control::ControlData;
-use crate::data::datadir::Marker;
-use crate::data::initdb::NEW_DATA;
-use crate::data::restored;
-use crate::files::{self, FileError};
-use crate::hooks::{Method, OUTPUT_IS_IN_LOG};
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::data_directory::restored;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 fn common_params(postgres: &LocalPostgres) -> Vec<String> {
     let config = &postgres.context.config;

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use howdah_core::member::host::{Answer, Start};
 use howdah_core::{Lsn, MemberName};
+use howdah_pgdata::conf::hba::HbaMode;
+use howdah_pgdata::conf::settings::{Dynamic, TargetTimeline};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::datadir::Marker;
+use howdah_pgdata::data::signals;
+use howdah_pgdata::wal::history;
+use howdah_pgdata::wal::kept_wal::{self, Needed};
 
 use super::{follow, torn_record, until_epoch_ends};
-use crate::conf::hba::HbaMode;
-use crate::conf::settings::{Dynamic, TargetTimeline};
-use crate::data::control::ControlData;
-use crate::data::datadir::Marker;
-use crate::data::signals;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::wal::history;
-use crate::wal::kept_wal::{self, Needed};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// How often a starting server is checked for WAL that it cannot get.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

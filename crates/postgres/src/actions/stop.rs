@@ -7,15 +7,18 @@ use std::time::Duration;
 
 use howdah_core::MemberName;
 use howdah_core::member::host::Answer;
+use howdah_pgdata::conf::settings::parse_application_name;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::server::procs::Kind;
+use howdah_pgdata::session::Session;
 use nix::libc;
 use tokio::time::Instant;
 
 use super::end_sessions::Ending;
-use crate::conf::settings::parse_application_name;
-use crate::data::control::ControlData;
-use crate::server::local::{Activity, LocalPostgres, Processes, RequestError, Work};
-use crate::server::procs::Kind;
-use crate::server::session::Session;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
+use crate::server::Processes;
+use crate::server::activity::{Activity, Work};
 
 /// The time that the archiver and dispensable WAL senders get.
 const GRACE: Duration = Duration::from_millis(500);

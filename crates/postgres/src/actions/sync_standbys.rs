@@ -19,12 +19,13 @@ use std::time::Duration;
 use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::host::{Answer, ServerStatus};
 use howdah_core::{Epoch, Lsn};
+use howdah_pgdata::conf::settings::{parse_sync_names, sync_names};
+use howdah_pgdata::session::Session;
 use nix::libc;
 
 use super::{block_clients, wal_senders};
-use crate::conf::settings::{parse_sync_names, sync_names};
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::Session;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Time limit for the reload.
 const RELOAD_LIMIT: Duration = Duration::from_secs(5);

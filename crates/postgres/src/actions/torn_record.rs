@@ -9,12 +9,13 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use howdah_core::{Lsn, Position, Timeline};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::files::{FileError, IoContext as _};
+use howdah_pgdata::wal::history;
+use howdah_pgdata::wal::walscan::{WalScan, segment_name};
 
-use crate::data::control::ControlData;
-use crate::files::{FileError, IoContext as _};
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::wal::history;
-use crate::wal::walscan::{WalScan, segment_name};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Removes such a record from the WAL of the stopped server. No commit depends on an incomplete record.
 pub(super) async fn remove(postgres: &LocalPostgres) -> Result<(), RequestError> {

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 use howdah_core::cluster::sync::{CommitQuorum, Standby};
+use howdah_pgdata::conf::settings::parse_application_name;
+use howdah_pgdata::session::Replication;
 use nix::libc;
 use tokio::time::{Instant, sleep};
 
-use crate::conf::settings::parse_application_name;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::Replication;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// A WAL sender that has not read the setting after this time hangs, and is terminated.
 const GRACE: Duration = Duration::from_secs(2);

@@ -6,14 +6,16 @@ use howdah_core::cluster::standby_cluster::{SourceHost, StandbyCluster};
 use howdah_core::member::host::Answer;
 use howdah_core::member::source::{HostState, SourceServer, upstream_among};
 use howdah_core::{Epoch, MemberName};
+use howdah_pgdata::conf::hba::{HBA_FILE, IDENT_FILE};
+use howdah_pgdata::data::clone::{Destination, Source};
+use howdah_pgdata::files::{self, FileError, IoContext as _};
+use howdah_pgdata::slots::{self, slot_name};
 
 use super::hosts;
-use crate::actions::{copy::transfer, rebuild, restore};
-use crate::conf::hba::{HBA_FILE, IDENT_FILE};
-use crate::data::clone::{Destination, Source};
-use crate::files::{self, FileError, IoContext as _};
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::slots::{self, slot_name};
+use crate::actions::copy::transfer;
+use crate::actions::{rebuild, restore};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Copies the standby leader `from` or, if that is this member, the source.
 pub async fn copy(postgres: &LocalPostgres, from: &MemberName) -> Result<Answer, RequestError> {

@@ -2,52 +2,31 @@
 //! and connects exactly as the WAL receiver does.
 
 use std::io::ErrorKind;
-use std::path::Path;
 use std::time::Duration;
 
+use howdah_core::Timeline;
 use howdah_core::cluster::standby_cluster::SourceHost;
-use howdah_core::member::source::{HostState, SourceServer, WalLine};
+use howdah_core::member::source::{HostState, SourceServer};
 use howdah_core::text::Diagnostic;
-use howdah_core::{Position, Timeline};
-use nix::unistd::User;
+use howdah_pgdata::data::clone::Source;
+use howdah_pgdata::identify::{
+    IDENTIFY, STARTS_OR_STOPS, cause, connection_option, identity, psql_args,
+};
+use howdah_pgdata::install::Install;
+use howdah_pgdata::session::TLS_REQUEST;
+use howdah_pgdata::wal::history;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::data::clone::Source;
-use crate::install::Install;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::TLS_REQUEST;
-use crate::tool::Tool;
-use crate::wal::history;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 const KNOCK_LIMIT: Duration = Duration::from_secs(2);
 const QUERY_LIMIT: Duration = Duration::from_secs(10);
-const IDENTIFY: [&str; 3] = ["IDENTIFY_SYSTEM", "SHOW server_version_num", "SHOW in_hot_standby"];
 /// The server's messages can be in any language. With this, psql prints the SQLSTATE before each.
 const SHOW_SQLSTATE: &str = "\\set VERBOSITY verbose";
 const DUPLICATE_OBJECT: &str = "42710:";
-/// The exit codes of pg_isready. Unlike psql, it evaluates the SQLSTATE of a failed login.
-const ACCEPTS_CONNECTIONS: i32 = 0;
-const STARTS_OR_STOPS: i32 = 1;
-
-fn connection_option(server: &Source) -> Result<String, RequestError> {
-    Ok(format!("--dbname={} replication=true", server.conninfo(None)?))
-}
-
-fn psql_args(server: &Source, commands: &[&str]) -> Result<Vec<String>, RequestError> {
-    let connection = connection_option(server)?;
-    let options = [
-        "--no-psqlrc",
-        "--no-password",
-        "--no-align",
-        "--tuples-only",
-        "--set=ON_ERROR_STOP=1",
-        &connection,
-    ];
-    let commands = commands.iter().map(|command| format!("--command={command}"));
-    Ok(options.map(str::to_owned).into_iter().chain(commands).collect())
-}
 
 /// Returns the output, or the server's message.
 async fn psql(
@@ -68,45 +47,12 @@ async fn psql(
     }
 }
 
-/// libpq reports each attempt, with and without TLS.
-fn cause(errors: &str) -> String {
-    let cause = errors
-        .split_once("FATAL:")
-        .or(errors.split_once("ERROR:"))
-        .or(errors.split_once("failed:"));
-    let cause = cause.map_or(errors, |(_, cause)| cause).trim();
-    cause.split(['\n', ';']).next().unwrap_or_default().to_owned()
-}
-
-/// Parses the output of [`IDENTIFY`]. The history stays empty.
-pub(crate) fn parse_identity(output: &str) -> Option<SourceServer> {
-    let mut lines = output.lines();
-    let mut system = lines.next()?.split('|');
-    let system_identifier = system.next()?.parse().ok()?;
-    let end = Position {
-        timeline: Timeline(system.next()?.parse().ok()?),
-        lsn: system.next()?.parse().ok()?,
-    };
-    let major = lines.next()?.parse::<u32>().ok()? / 10_000;
-    let is_primary = lines.next()? == "off";
-    Some(SourceServer {
-        is_primary,
-        major,
-        system_identifier,
-        wal: WalLine { end, history: Vec::new() },
-    })
-}
-
-fn identity(output: &str) -> Result<SourceServer, RequestError> {
-    parse_identity(output)
-        .ok_or_else(|| RequestError::Failed(format!("unexpected answer {output:?}")))
-}
-
 pub(super) async fn identify(
     install: &Install,
     server: &Source,
 ) -> Result<SourceServer, RequestError> {
-    let mut found = identity(&psql(install, server, &IDENTIFY).await.map_err(of_old_version)?)?;
+    let mut found =
+        identity(&psql(install, server, &IDENTIFY).await?).map_err(RequestError::Failed)?;
     if found.wal.end.timeline > Timeline(1) {
         let file =
             psql(install, server, &[&format!("TIMELINE_HISTORY {}", found.wal.end.timeline)])
@@ -115,41 +61,6 @@ pub(super) async fn identify(
         found.wal.history = history::parse(name, text)?;
     }
     Ok(found)
-}
-
-fn of_old_version(error: RequestError) -> RequestError {
-    match error.to_string().contains("in_hot_standby") {
-        true => RequestError::Refused("it runs a version before PostgreSQL 14".to_owned()),
-        false => error,
-    }
-}
-
-/// Like [`identify`], for `howdah config check`. The outer error means that the host cannot be asked.
-pub fn ask_as(
-    bin_dir: &Path,
-    user: &User,
-    server: &Source,
-    password: &str,
-) -> Result<Result<SourceServer, String>, String> {
-    let tool = |name| {
-        let tool = Tool::at(bin_dir.join(name)).as_user(user).with_environment();
-        tool.env("LC_ALL", "C").env("HOME", &user.dir)
-    };
-    let args = psql_args(server, &IDENTIFY).map_err(|why| why.to_string())?;
-    let output = tool("psql").args(args).env("PGPASSWORD", password).output();
-    let output = output.map_err(|why| format!("cannot run psql: {why}"))?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() {
-        return Ok(
-            identity(&String::from_utf8_lossy(&output.stdout)).map_err(|why| why.to_string())
-        );
-    }
-    let is_ready =
-        tool("pg_isready").arg(connection_option(server).map_err(|why| why.to_string())?);
-    let is_refusal =
-        is_ready.output().is_ok_and(|output| output.status.code() == Some(ACCEPTS_CONNECTIONS));
-    let cause = of_old_version(RequestError::Refused(cause(&errors))).to_string();
-    if is_refusal { Ok(Err(cause)) } else { Err(cause) }
 }
 
 /// How the replication role connects to a host of the source.
@@ -236,19 +147,4 @@ pub(super) async fn create_slot(
         psql(install, server, &[&format!("DROP_REPLICATION_SLOT \"{slot}\""), &command]).await?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn reads_the_answers_and_the_errors_of_psql() {
-        let found = parse_identity("7512000001|3|1/5000028|\n150018\noff\n").unwrap();
-        assert_eq!((found.is_primary, found.major, found.wal.end.lsn.0), (true, 15, 0x1_0500_0028));
-        assert_eq!(parse_identity("7512000001|3|1/5000028|\n150018\n"), None);
-        let errors = "psql: error: connection to server at \"a\", port 1 failed: FATAL:  password authentication failed for user \"r\"\n\
-                      connection to server at \"a\", port 1 failed: FATAL:  no pg_hba.conf entry";
-        assert_eq!(cause(errors), "password authentication failed for user \"r\"");
-    }
 }

@@ -9,18 +9,17 @@ use howdah_core::Position;
 use howdah_core::cluster::standby_cluster::{Risk, StandbyCluster};
 use howdah_core::member::host::Answer;
 use howdah_core::member::source::{SourceReport, WalLine, upstream_among};
+use howdah_pgdata::conf::passfile;
+use howdah_pgdata::conf::settings::{SourceStream, conninfo_value};
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::files;
+use howdah_pgdata::tool::Tool;
+use howdah_pgdata::wal::walscan::{WalScan, segment_name};
 
+use crate::context::cluster::LocalConfig;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 pub use copy::{copy, set_configuration_aside};
-pub use hosts::ask_as;
-pub(crate) use hosts::parse_identity;
-
-use crate::conf::passfile;
-use crate::conf::settings::{SourceStream, conninfo_value};
-use crate::data::control::ControlData;
-use crate::files;
-use crate::server::local::{LocalConfig, LocalPostgres, RequestError};
-use crate::tool::Tool;
-use crate::wal::walscan::{WalScan, segment_name};
 
 /// Time limit for fetching one segment.
 const FETCH_LIMIT: Duration = Duration::from_secs(20);

@@ -11,12 +11,12 @@ use base64::Engine as _;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
+use howdah_pgdata::files::{FileError, IoContext};
 use serde::{Deserialize, Serialize};
 
 use super::skeleton::Placeholders;
 use super::{failed, file_name, is_data, split_relation, walk};
-use crate::files::{FileError, IoContext};
-use crate::server::local::RequestError;
+use crate::error::RequestError;
 
 pub(super) const LINKS: &str = "howdah_links";
 const BUFFER_BYTES: usize = 64 << 10;

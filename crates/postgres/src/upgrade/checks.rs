@@ -6,17 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use howdah_os::volume::{Space, free_bytes};
+use howdah_pgdata::conf::adopted_values::values_in;
+use howdah_pgdata::conf::judge::{Judge, Parameters};
+use howdah_pgdata::data::layout::{Layout, entries, tablespace_links};
+use howdah_pgdata::data::swap;
+use howdah_pgdata::install::Install;
+use howdah_pgdata::versions;
 use serde::{Deserialize, Serialize};
 
 use super::survey::Needs;
 use super::{POSTGRES_DIRS, failed, workshop};
-use crate::conf::adopted_values::values_in;
-use crate::conf::judge::{Judge, Parameters};
-use crate::data::layout::{Layout, entries, tablespace_links};
-use crate::data::swap;
-use crate::install::Install;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::versions;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 const PROGRAMS: [&str; 8] =
     ["initdb", "pg_ctl", "pg_dump", "pg_dumpall", "pg_restore", "pg_upgrade", "psql", "vacuumdb"];
@@ -273,7 +274,7 @@ pub(super) fn size_of(dir: &Path) -> u64 {
 
 fn can_clone(dir: &Path) -> bool {
     let [from, to] = ["original", "clone"].map(|name| dir.join(format!("pgsql_tmp.howdah_{name}")));
-    let cp = crate::tool::Tool::at("cp".into());
+    let cp = howdah_pgdata::tool::Tool::at("cp".into());
     let is_cloned = fs::write(&from, [0; 8192]).is_ok()
         && cp
             .arg("--reflink=always")

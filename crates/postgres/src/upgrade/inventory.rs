@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use howdah_pgdata::files;
+use howdah_pgdata::install::data_major;
+
 use super::{failed, is_foreign_in_tablespace, walk};
-use crate::files;
-use crate::install::data_major;
-use crate::server::local::RequestError;
+use crate::error::RequestError;
 
 pub(super) const FILE: &str = "howdah_upgrade_files";
 /// The directories with the tables, and with the status of their transactions.

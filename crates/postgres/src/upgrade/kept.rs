@@ -4,18 +4,18 @@ use std::path::Path;
 
 use howdah_core::MemberName;
 use howdah_core::cluster::upgrade::Upgrades;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::layout::{Layout, Place, Stage, entries, remove_stage, tablespace_links};
+use howdah_pgdata::data::swap;
+use howdah_pgdata::install::data_major;
+use howdah_pgdata::wal::history;
+use howdah_pgdata::wal::walscan::WalScan;
+use howdah_pgdata::{files, slots};
 
 use super::stage::{MARKER, attempt_of, stage_of};
 use super::{exclusively, failed, file_name, inventory, rehearsal, workshop};
-use crate::data::control::ControlData;
-use crate::data::layout::{Layout, Place, Stage, entries, remove_stage, tablespace_links};
-use crate::data::swap;
-use crate::files;
-use crate::install::data_major;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::slots;
-use crate::wal::history;
-use crate::wal::walscan::WalScan;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Puts the new data of the attempt `id` in use.
 pub async fn swap(postgres: &LocalPostgres, id: u64, keep_old: bool) -> Result<(), RequestError> {
@@ -83,7 +83,7 @@ pub async fn find_old(postgres: &LocalPostgres) -> Result<(), RequestError> {
     {
         return Err(failed(format!("the data in {} has changed since the upgrade", dir.display())));
     }
-    if let Some(location) = crate::data::layout::missing_tablespace(&dir, install.major)? {
+    if let Some(location) = howdah_pgdata::data::layout::missing_tablespace(&dir, install.major)? {
         return Err(failed(format!(
             "the files of the tablespace in {} are missing",
             location.display()

@@ -5,16 +5,17 @@ use std::time::Duration;
 
 use howdah_core::cluster::upgrade::{Bundle, FIRST_TIMELINE};
 use howdah_core::{Lsn, Position};
+use howdah_pgdata::data::control::{ClusterControlState, ControlData};
+use howdah_pgdata::session::Session;
+use howdah_pgdata::wal::walscan::WalScan;
+use howdah_pgdata::{failpoint, files};
 
 use super::skeleton::{Relations, Skeleton};
 use super::workshop::{self, Workshop};
 use super::{attempt_dir, bundle, bundle_file, exclusively, failed, survey};
 use crate::actions::{checkpoint, stop};
-use crate::data::control::{ClusterControlState, ControlData};
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::Session;
-use crate::wal::walscan::WalScan;
-use crate::{failpoint, files};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 const PORT: u16 = 1;
 /// The shutdown waits this long for the consumers of logical slots. `pg_upgrade` refuses a slot that is behind.

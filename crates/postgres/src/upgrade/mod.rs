@@ -25,12 +25,12 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use howdah_pgdata::data::layout::{Place, Stage, entries};
+use howdah_pgdata::files::{FileError, IoContext};
 use tokio::sync::Mutex;
 
-use crate::data::layout::{Place, Stage, entries};
-use crate::files::{FileError, IoContext};
-use crate::server::local::{LocalPostgres, RequestError};
-
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 pub(crate) use bundle::parse_links;
 pub use checks::{Findings, findings, format_of};
 pub(crate) use kept::rewind_would_delete_old_data;

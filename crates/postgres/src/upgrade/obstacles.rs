@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use howdah_core::Problem;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::layout::entries;
+use howdah_pgdata::session::{Session, SessionError, Slot};
+use howdah_pgdata::{slots, versions};
 
 use super::file_name;
 use super::survey::{LIMIT, Needs, Survey, texts};
-use crate::data::control::ControlData;
-use crate::data::layout::entries;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::{Session, SessionError, Slot};
-use crate::server::slots;
-use crate::versions;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// The segments that wait for the archiver are archived while clients wait.
 const MAX_UNARCHIVED: usize = 8;
@@ -63,8 +63,8 @@ pub(super) async fn of_member(
 }
 
 fn of_debian(data_dir: &Path) -> Option<Problem> {
-    let (major, file) = crate::conf::adopted_conf::debian_cluster(data_dir)?;
-    let is_upgraded = crate::install::data_major(data_dir)? != major;
+    let (major, file) = howdah_pgdata::conf::adopted_conf::debian_cluster(data_dir)?;
+    let is_upgraded = howdah_pgdata::install::data_major(data_dir)? != major;
     Some(Problem::DebianCluster { major, file: file.display().to_string(), is_upgraded })
 }
 

@@ -3,14 +3,15 @@
 
 use std::path::PathBuf;
 
+use howdah_pgdata::data::layout::{Place, Stage};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::survey::{LIMIT, databases, despite_drops};
 use super::workshop::{self, Workshop};
 use super::{failed, leader, schema};
-use crate::data::layout::{Place, Stage};
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 pub(super) const DIR: &str = "rehearsal";
 const PORT: u16 = 2;

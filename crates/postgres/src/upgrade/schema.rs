@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use howdah_pgdata::files;
+use howdah_pgdata::tool::Tool;
+
 use super::survey::{LIMIT, databases, despite_drops, texts};
 use super::workshop::Workshop;
 use super::{exclusively, failed};
-use crate::files;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::tool::Tool;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// A dump waits this long for a table that a client has locked.
 const LOCK_LIMIT: Duration = Duration::from_secs(30);

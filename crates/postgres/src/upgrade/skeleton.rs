@@ -6,12 +6,12 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use howdah_core::Lsn;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::files::IoContext;
+use howdah_pgdata::wal::saved_wal::segment_of;
 
 use super::{create_dir, file_name, is_data, split_relation, walk};
-use crate::data::control::ControlData;
-use crate::files::IoContext;
-use crate::server::local::RequestError;
-use crate::wal::saved_wal::segment_of;
+use crate::error::RequestError;
 
 /// For each empty file, by its inode: the path of the relation for which it stands.
 pub(super) type Placeholders = BTreeMap<u64, PathBuf>;

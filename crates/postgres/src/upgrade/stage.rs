@@ -10,14 +10,15 @@ use std::sync::Arc;
 
 use howdah_core::Position;
 use howdah_os::volume::free_bytes;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::layout::{self, Layout, Place, Stage, entries, tablespace_links};
+use howdah_pgdata::data::{signals, swap};
+use howdah_pgdata::files::{self, FileError, IoContext};
 
 use super::bundle::{self, LINKS, Link};
 use super::{POSTGRES_DIRS, bundle_file, exclusively, failed, file_name, split_relation, walk};
-use crate::data::control::ControlData;
-use crate::data::layout::{self, Layout, Place, Stage, entries, tablespace_links};
-use crate::data::{signals, swap};
-use crate::files::{self, FileError, IoContext};
-use crate::server::local::{LocalPostgres, RequestError};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// In new data and in kept data, this file contains the id of the attempt.
 pub(super) const MARKER: &str = "howdah_upgrade";

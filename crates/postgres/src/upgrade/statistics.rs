@@ -2,10 +2,11 @@
 
 use howdah_core::Problem;
 use howdah_core::text::{Diagnostic, clip};
+use howdah_pgdata::session::{SessionError, literal};
 
 use super::survey::{LIMIT, databases, texts};
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::{SessionError, literal};
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// The tables that lack statistics of their own, of their children, of an index on an expression, or of `CREATE STATISTICS`. The
 /// catalogs were analyzed while they were nearly empty.

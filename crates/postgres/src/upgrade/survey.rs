@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::session::{Session, SessionError, Slot, TextRow, identifier, literal};
+use howdah_pgdata::{slots, versions};
 use serde::{Deserialize, Serialize};
 
 use super::skeleton::Relations;
 use super::workshop::Source;
-use crate::data::control::ControlData;
-use crate::server::local::{LocalPostgres, RequestError};
-use crate::server::session::{Session, SessionError, Slot, TextRow, identifier, literal};
-use crate::server::slots;
-use crate::versions;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 

@@ -5,16 +5,17 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use howdah_pgdata::conf::settings::quote;
+use howdah_pgdata::data::control::ControlData;
+use howdah_pgdata::data::layout::{Place, Stage};
+use howdah_pgdata::files::{self, FileError};
+use howdah_pgdata::install::Install;
+use howdah_pgdata::session::options_for_program;
+use howdah_pgdata::tool::Tool;
+use howdah_pgdata::versions;
+
 use super::{failed, file_name, walk};
-use crate::conf::settings::quote;
-use crate::data::control::ControlData;
-use crate::data::layout::{Place, Stage};
-use crate::files::{self, FileError};
-use crate::install::Install;
-use crate::server::local::RequestError;
-use crate::server::session::options_for_program;
-use crate::tool::Tool;
-use crate::versions;
+use crate::error::RequestError;
 
 /// Subscriptions, the jobs of extensions and vacuum would change tables. The WAL of the skeleton consists partly of links
 /// to the real files, so it must not be recycled. Before 17.6, pg_upgrade refuses a limit for the WAL of slots.
@@ -97,7 +98,10 @@ impl Workshop {
         let dir = self.dir.clone();
         howdah_os::spawn_blocking(move || remove(&dir)).await??;
         // After a kill, the process id in it can belong to another program.
-        files::remove_if_there(&crate::conf::sockets::lock_file(&self.socket_dir, self.port))?;
+        files::remove_if_there(&howdah_pgdata::conf::sockets::lock_file(
+            &self.socket_dir,
+            self.port,
+        ))?;
         Ok(())
     }
 

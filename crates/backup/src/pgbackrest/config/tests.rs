@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 
 use howdah_config::Config;
-use howdah_postgres::files;
+use howdah_pgdata::files;
 
 use super::*;
 

@@ -55,7 +55,7 @@ impl Directory<'_> {
     }
 
     pub fn mark_installed(&self) -> Result<(), Failure> {
-        howdah_postgres::files::remove_durably(&self.path.join(UNFINISHED)).map(drop).map_err(error)
+        howdah_pgdata::files::remove_durably(&self.path.join(UNFINISHED)).map(drop).map_err(error)
     }
 
     /// Creates the files in a temporary directory, and then renames it.
@@ -85,7 +85,7 @@ impl Directory<'_> {
     fn write_members(&self, dir: &Path) -> Result<(), Failure> {
         for (member, text) in self.members.iter().zip(self.configurations) {
             let home = dir.join(&member.name);
-            howdah_postgres::files::remove_tree(&home).map_err(error)?;
+            howdah_pgdata::files::remove_tree(&home).map_err(error)?;
             member.issue(
                 &self.args.scope,
                 &dir.join(PKI),

@@ -1,0 +1,16 @@
+//! PostgreSQL's configuration: parameters, access rules, passwords and arguments.
+
+pub mod adopted_conf;
+pub mod adopted_hba;
+pub mod adopted_values;
+pub mod args;
+pub mod hba;
+pub mod judge;
+pub mod limits;
+pub mod memory;
+pub mod passfile;
+pub mod prepare;
+pub mod running;
+pub mod settings;
+pub mod sockets;
+pub mod trial;

@@ -1,0 +1,46 @@
+//! The admin console of PgBouncer, for PAUSE, RESUME and RECONNECT when the primary changes.
+//!
+//! The console supports only the simple query protocol (see "Admin console" in PgBouncer's
+//! documentation).
+
+use std::time::Duration;
+
+use tokio_postgres::{Client, Config, NoTls};
+
+use crate::session::SessionError;
+
+/// A session on an admin console, closed on drop.
+pub struct Console {
+    client: Client,
+}
+
+impl Console {
+    /// Connects to `host`: a name, an address, or the directory of a Unix socket. Fails with
+    /// `TimedOut` after `limit`.
+    pub async fn open(
+        host: &str,
+        port: u16,
+        username: &str,
+        password: Option<&str>,
+        limit: Duration,
+    ) -> Result<Self, SessionError> {
+        let mut config = Config::new();
+        config.host(host).port(port).user(username).dbname("pgbouncer").connect_timeout(limit);
+        if let Some(password) = password {
+            config.password(password);
+        }
+        let connected = tokio::time::timeout(limit, config.connect(NoTls)).await;
+        let (client, connection) =
+            connected.map_err(|_| SessionError::TimedOut(limit))?.map_err(SessionError::of)?;
+        // The task ends when the client is dropped.
+        tokio::spawn(connection);
+        Ok(Self { client })
+    }
+
+    /// Runs a command to its end. Fails with `TimedOut` after `limit`.
+    pub async fn command(&self, command: &str, limit: Duration) -> Result<(), SessionError> {
+        let done = tokio::time::timeout(limit, self.client.simple_query(command)).await;
+        done.map_err(|_| SessionError::TimedOut(limit))?.map_err(SessionError::of)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,51 @@
+//! What the [regular checks](crate::problems) have found, apart from problems.
+
+use howdah_core::cluster::fitness::Findings;
+use howdah_core::status::{OwnSettings, UnloggedTables};
+use tokio::sync::{Notify, watch};
+
+use crate::clients::ClientActivity;
+use crate::problems::outcomes::Outcomes;
+use crate::problems::tls_files::TlsFiles;
+use crate::statistics::Statistics;
+
+#[derive(Default)]
+pub struct CheckResults {
+    /// What decides whether the member is fit to lead.
+    pub findings: watch::Sender<Findings>,
+    pub outcomes: Outcomes,
+    /// With all values, including secret ones. `None` until a running server has answered.
+    pub own_settings: watch::Sender<Option<OwnSettings>>,
+    pub(crate) server_started: Notify,
+    /// The start time of the last server whose databases were tried.
+    pub(crate) databases_checked: watch::Sender<u64>,
+    /// `Configuration::write_count` before the last check of the parameters.
+    pub(crate) settings_checked: watch::Sender<Option<u64>>,
+    pub(crate) tls_files: watch::Sender<TlsFiles>,
+    pub(crate) statistics: watch::Sender<Statistics>,
+    pub(crate) unlogged: watch::Sender<Option<UnloggedTables>>,
+    /// `None` unless the server is a primary that answers.
+    pub clients: watch::Sender<Option<ClientActivity>>,
+    /// See `MemberFacts::read_only_databases`.
+    pub read_only_databases: watch::Sender<Vec<String>>,
+}
+
+impl CheckResults {
+    pub fn update_findings(&self, update: impl FnOnce(&mut Findings)) {
+        self.findings.send_if_modified(|findings| {
+            let before = findings.clone();
+            update(findings);
+            *findings != before
+        });
+    }
+
+    /// The result of the last search, which only the leader makes.
+    pub fn unlogged_tables(&self) -> Option<UnloggedTables> {
+        self.unlogged.borrow().clone()
+    }
+
+    /// Calls `read` with the latest statistics.
+    pub fn with_statistics<T>(&self, read: impl FnOnce(&Statistics) -> T) -> T {
+        read(&self.statistics.borrow())
+    }
+}

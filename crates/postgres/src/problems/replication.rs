@@ -1,0 +1,194 @@
+//! Checks the stream of a standby, and the replication slots.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use howdah_core::member::view::Replay;
+use howdah_core::status::problem::SlotObstacle;
+use howdah_core::text::Diagnostic;
+use howdah_core::{Lsn, Problem};
+use howdah_os::volume::Space;
+use howdah_pgdata::server::server_log::LogEnd;
+use howdah_pgdata::session::{Probe, Session, Slot, WalReceiver};
+use howdah_pgdata::slots::{self, SlotChange};
+use howdah_pgdata::wal::saved_wal::segment_of;
+
+use super::Detector;
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
+
+/// A part of the error of a WAL sender that lacks the requested segment.
+const WAL_REMOVED: &str = "has already been removed";
+/// A slot that retains less WAL than this, in bytes, is harmless.
+const HARMLESS_BYTES: u64 = 64 << 20;
+/// A slot in use is reported only if it retains WAL of this age. A logical one advances only every 15 s.
+const SLOT_BEHIND: Duration = Duration::from_secs(30);
+/// The same, if the slot is not near its limit.
+const SLOT_DELAYED: Duration = Duration::from_secs(600);
+
+/// Reports why a standby does not stream. `since` is the end of the log at the previous check, if the standby did not
+/// stream then either.
+pub(super) async fn check_stream(
+    postgres: &LocalPostgres,
+    probe: &Probe,
+    since: &mut Option<LogEnd>,
+) {
+    postgres
+        .context
+        .problems
+        .set(Detector::ReplayPaused, probe.replay_paused.then_some(Problem::ReplayPaused));
+    let streams = probe.wal_receiver.as_ref().is_some_and(WalReceiver::streams);
+    if streams || !probe.in_recovery || probe.upstream.is_empty() {
+        *since = None;
+        postgres.diagnosis.set_dead_end(None);
+        let gets_none = postgres.configuration.uses_only_archive()
+            && postgres.configuration.restore_command().is_none();
+        let problem = gets_none.then_some(Problem::NoRestoreCommand);
+        return postgres.context.problems.set(Detector::NotStreaming, problem);
+    }
+    let (data_dir, before) = (postgres.data_dir(), since.take());
+    let read = move || {
+        let cause = before.and_then(|before| before.later_messages(&data_dir).cause_of_no_stream());
+        (LogEnd::now(&data_dir), cause)
+    };
+    let Ok((end, cause)) = howdah_os::spawn_blocking(read).await else { return };
+    *since = Some(end);
+    let Some(cause) = cause else { return postgres.diagnosis.set_dead_end(None) };
+    let follows_source = postgres.state().standby_leader() == Some(&postgres.context.config.name);
+    let (is_removed, text) =
+        (follows_source && cause.text.contains(WAL_REMOVED), Diagnostic(cause.text));
+    let (dead_end, problem) = match is_removed {
+        true => (Some(Replay::RemovedAtSource), Problem::SourceLacksWal),
+        false => (
+            cause.is_in_data.then(|| Replay::WalDoesNotFit(text.clone())),
+            Problem::NotStreaming(text),
+        ),
+    };
+    postgres.diagnosis.set_dead_end(dead_end);
+    postgres.context.problems.set(Detector::NotStreaming, Some(problem));
+}
+
+/// Reports the slot that retains most WAL, if that is more than half of its limit or more than the free space. The unused
+/// slot of a member is given up before the volume is full: a copy of that member costs less than an outage.
+pub(super) async fn check_retained_wal(
+    postgres: &LocalPostgres,
+    session: &Session,
+    probe: &Probe,
+) -> Result<Option<Problem>, RequestError> {
+    let inactive = probe.slots.iter().filter(|slot| !slot.active);
+    if let Some(Problem::SlotLost(name)) = postgres.context.problems.get(Detector::SlotLost)
+        && !inactive.clone().any(|slot| slot.name == name)
+    {
+        postgres.context.problems.set(Detector::SlotLost, None);
+    }
+    let age =
+        |position: Option<Lsn>| position.map_or(Duration::ZERO, |it| postgres.probes.wal_age(it));
+    let behind = probe.slots.iter().filter(|slot| !slot.active || age(slot.restart) >= SLOT_BEHIND);
+    let retained = behind.filter_map(|slot| {
+        Some((probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?), slot))
+    });
+    let Some((bytes, slot)) = retained
+        .max_by_key(|(bytes, slot)| (*bytes, !slot.active))
+        .filter(|(bytes, _)| *bytes > HARMLESS_BYTES)
+    else {
+        return Ok(None);
+    };
+    let space = Space::of(&postgres.data_dir().join("pg_wal")).ok();
+    let (free, total) = space.map_or((u64::MAX, 0), |space| (space.free_bytes, space.total_bytes));
+    if !slot.active && free < bytes && free < total / 5 && slots::is_of_member(slot) {
+        let lost = (!probe.in_recovery).then(|| Problem::SlotLost(slot.name.clone()));
+        postgres.context.problems.set(Detector::SlotLost, lost);
+        // The next probe creates it again, at the present position.
+        slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
+        // Only a checkpoint removes WAL. It continues after the time limit.
+        let _ = session.checkpoint(Duration::from_secs(1)).await;
+        return Ok(None);
+    }
+    let row = session
+        .row("SELECT setting FROM pg_settings WHERE name = 'max_slot_wal_keep_size'")
+        .await?;
+    // -1 means no limit.
+    let limit_mb = row.value::<u64>(0, "max_slot_wal_keep_size").unwrap_or(u64::MAX);
+    let (name, retained_mb) = (slot.name.clone(), bytes >> 20);
+    let is_near_limit = bytes > free || retained_mb > limit_mb / 2;
+    if !slot.active {
+        return Ok(is_near_limit.then_some(Problem::SlotRetainsWal { slot: name, retained_mb }));
+    }
+    let has_confirmed = slot.confirmed.is_some() && age(slot.confirmed) < age(slot.restart) / 2;
+    let cause = if has_confirmed { SlotObstacle::Transaction } else { SlotObstacle::Consumer };
+    // The leader reports the delay of a member.
+    let is_delayed = age(slot.restart) >= SLOT_DELAYED && !slots::is_of_member(slot);
+    let seconds = age(slot.restart).as_secs();
+    let problem = Problem::SlotBehind { slot: name, retained_mb, seconds, cause, is_near_limit };
+    Ok((is_near_limit || is_delayed).then_some(problem))
+}
+
+/// Finds a logical slot that has lost its WAL, or that has remained on a standby when the leader changed.
+pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Problem> {
+    let state = postgres.state();
+    let of_leader = state
+        .held()
+        .and_then(|it| postgres.context.cluster.copied_slots(&it.holder))
+        .unwrap_or_default();
+    let is_copy = |slot: &Slot| {
+        let is_permanent = state.settings.slots.contains_key(&slot.name)
+            || state.settings_history.slots.contains_key(&slot.name);
+        slot.synced || is_permanent || slot.failover && of_leader.contains(&slot.name)
+    };
+    let mut unused = probe.slots.iter().filter(|slot| !slot.physical && !slot.active);
+    let slot = unused.find(|slot| slot.is_lost() || probe.in_recovery && !is_copy(slot))?;
+    Some(Problem::LogicalSlotUnusable { slot: slot.name.clone(), on_standby: probe.in_recovery })
+}
+
+/// From where on pg_wal is complete.
+pub(crate) async fn oldest_wal(
+    data: &crate::data_directory::DataDirectory,
+    data_dir: std::path::PathBuf,
+) -> Option<Lsn> {
+    let (segment_size, dir) = (data.segment_size().await?, data_dir.join("pg_wal"));
+    let oldest = howdah_os::spawn_blocking(move || {
+        let names = std::fs::read_dir(dir).ok()?.filter_map(Result::ok);
+        complete_from(names.filter_map(|entry| entry.file_name().into_string().ok()), segment_size)
+    });
+    oldest.await.ok().flatten()
+}
+
+/// A restore or a rewind can leave single segments of earlier timelines, from which no standby can continue.
+fn complete_from(names: impl Iterator<Item = String>, segment_size: u64) -> Option<Lsn> {
+    let segments: Vec<_> = names.filter_map(|name| segment_of(&name, segment_size)).collect();
+    let (_, first) =
+        segments.iter().min_by_key(|(timeline, number)| (Reverse(*timeline), *number))?;
+    let present: BTreeSet<u64> = segments.iter().map(|(_, number)| *number).collect();
+    let number = (0..=*first).rev().take_while(|number| present.contains(number)).last()?;
+    number.checked_mul(segment_size).map(Lsn)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_before_a_gap_do_not_count() {
+        let from = |segments: &[(u32, u64)]| {
+            complete_from(
+                segments.iter().map(|(timeline, number)| format!("{timeline:08X}{number:016X}")),
+                16 << 20,
+            )
+        };
+        assert_eq!(from(&[(1, 0xB), (1, 0xD), (3, 0xD), (3, 0xE)]), Some(Lsn(0xD00_0000)));
+        assert_eq!(from(&[(1, 0xB), (1, 0xC), (3, 0xD), (1, 0x20)]), Some(Lsn(0xB00_0000)));
+    }
+
+    #[test]
+    fn segment_name_determines_its_start() {
+        let segment_start = |name: &str, size| complete_from([name.to_owned()].into_iter(), size);
+        let size = 16 << 20;
+        assert_eq!(segment_start("000000010000000000000003", size), Some(Lsn(0x300_0000)));
+        assert_eq!(segment_start("00000002000000A1000000FF", size), Some(Lsn(0xA1_FF00_0000)));
+        for other in ["00000002.history", "archive_status", "000000010000000000000003.partial", ""]
+        {
+            assert_eq!(segment_start(other, size), None, "{other}");
+        }
+    }
+}

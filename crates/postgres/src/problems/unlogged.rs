@@ -1,0 +1,120 @@
+//! Finds the unlogged tables of the leader.
+//!
+//! Each has a file whose name ends with `_init`. A database is therefore queried only after these files have changed, and
+//! its directory is read only after an entry has changed.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use howdah_core::status::UnloggedTables;
+use howdah_core::text::clip;
+use howdah_pgdata::data::layout::{entries, version_dirs};
+use howdah_pgdata::session::{SessionError, get};
+use tokio::time::{Instant, sleep};
+
+use crate::error::RequestError;
+use crate::local::LocalPostgres;
+
+const SUBJECT: &str = "for unlogged tables";
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(300);
+/// A pause is this many times as long as the search before it.
+const PAUSE_FACTOR: u32 = 100;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The files of a table appear before its transaction commits, so a result is not trusted for longer than this.
+const RESULT_LIFETIME: Duration = Duration::from_secs(60);
+const TABLES: &str = "SELECT count(*), current_database() || '.' || min(oid::regclass::text) FROM pg_class \
+                      WHERE relpersistence = 'u' AND relkind = 'r'";
+
+/// For the directory of each database: when it was changed, and the number of its `_init` files.
+type Directories = BTreeMap<PathBuf, (Option<SystemTime>, usize)>;
+
+pub(super) async fn watch(postgres: &LocalPostgres) {
+    let (mut dirs, mut queried) = (Directories::new(), None::<(Instant, BTreeMap<u32, usize>)>);
+    loop {
+        let began = Instant::now();
+        if postgres
+            .state()
+            .held()
+            .is_some_and(|record| record.holder == postgres.context.config.name)
+        {
+            let (data_dir, major) = (postgres.data_dir(), postgres.install().major);
+            let scanning = howdah_os::spawn_blocking(move || scan(&data_dir, major, &dirs));
+            dirs = scanning.await.unwrap_or_default();
+            let files = by_database(&dirs);
+            if queried
+                .as_ref()
+                .is_none_or(|(at, known)| *known != files || at.elapsed() > RESULT_LIFETIME)
+            {
+                let result = query(postgres, files.keys().copied().collect()).await;
+                queried = postgres.checks.outcomes.note(SUBJECT, result).map(|()| (began, files));
+            }
+        } else {
+            postgres.checks.outcomes.note(SUBJECT, Ok::<_, RequestError>(()));
+        }
+        sleep((began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE)).await;
+    }
+}
+
+/// A directory can disappear at any time.
+fn scan(data_dir: &Path, major: u32, known: &Directories) -> Directories {
+    let tablespaces = entries(&data_dir.join("pg_tblspc")).unwrap_or_default();
+    let parents = tablespaces.iter().flat_map(|dir| version_dirs(dir, major).unwrap_or_default());
+    let dirs =
+        parents.chain([data_dir.join("base")]).flat_map(|it| entries(&it).unwrap_or_default());
+    let examine = |dir: PathBuf| {
+        let changed = dir.metadata().and_then(|it| it.modified()).ok();
+        let count = || {
+            let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
+            files.filter(|it| it.file_name().as_encoded_bytes().ends_with(b"_init")).count()
+        };
+        let count = known.get(&dir).filter(|(at, _)| *at == changed).map_or_else(count, |it| it.1);
+        (dir, (changed, count))
+    };
+    dirs.map(examine).collect()
+}
+
+fn by_database(dirs: &Directories) -> BTreeMap<u32, usize> {
+    let mut files = BTreeMap::new();
+    for (dir, (_, count)) in dirs.iter().filter(|(_, (_, count))| *count > 0) {
+        if let Some(oid) = dir.file_name().and_then(|name| name.to_str()?.parse().ok()) {
+            *files.entry(oid).or_default() += count;
+        }
+    }
+    files
+}
+
+/// Publishes the tables. A database that does not answer is an error, but does not hide the tables of the others.
+async fn query(postgres: &LocalPostgres, databases: Vec<u32>) -> Result<(), RequestError> {
+    let sql = "SELECT datname::text FROM pg_database WHERE oid = ANY($1) AND datallowconn AND NOT datistemplate \
+               AND datconnlimit <> -2 ORDER BY 1";
+    let names = match databases.is_empty() {
+        true => Vec::new(),
+        false => postgres.sessions.session(QUERY_TIMEOUT).await?.query(sql, &[&databases]).await?,
+    };
+    let (mut count, mut example, mut result) = (0, None::<String>, Ok(()));
+    for name in names {
+        let asking = async {
+            let session =
+                postgres.sessions.session_in(get(&name, 0, "a database")?, QUERY_TIMEOUT).await?;
+            let row = session.row(TABLES).await?;
+            Ok::<_, SessionError>((
+                row.value::<u64>(0, "a number of tables")?,
+                row.maybe(1, "a table")?,
+            ))
+        };
+        match asking.await {
+            Ok((more, first)) => (count, example) = (count + more, example.or(first)),
+            Err(why) => result = Err(why.into()),
+        }
+    }
+    example.iter_mut().for_each(clip);
+    if result.is_ok() || example.is_some() {
+        postgres
+            .checks
+            .unlogged
+            .send_replace(example.map(|example| UnloggedTables { count, example }));
+    }
+    result
+}

@@ -1,0 +1,285 @@
+//! Creates or changes the roles and databases that `howdah apply` describes.
+//!
+//! As in [`howdah_pgdata::roles`], only SCRAM verifiers are sent. A password is compared with the stored verifier here, so that a
+//! repetition changes nothing.
+
+mod catalog;
+mod passwords;
+
+use std::time::Duration;
+
+use howdah_core::provision::{Change, Database, Objects};
+use howdah_pgdata::roles::UNLOGGED;
+use howdah_pgdata::session::{Session, SessionError, get, identifier, literal};
+use howdah_pgdata::versions;
+
+use crate::local::LocalPostgres;
+pub use catalog::export;
+pub use passwords::verifier;
+
+/// How long a statement may make no progress. `CREATE DATABASE` can wait for a checkpoint.
+const STATEMENT_LIMIT: Duration = Duration::from_secs(120);
+/// Time limit for the standbys to receive the changes.
+const REPLICATION_LIMIT: Duration = Duration::from_secs(15);
+const PLANNING_LIMIT: Duration = Duration::from_secs(3);
+/// The SQLSTATE of a transaction that needs more locks than the server has.
+const OUT_OF_MEMORY: &str = "53200";
+
+#[derive(Debug, thiserror::Error)]
+pub enum ProvisionError {
+    #[error("Howdah itself manages role {0}; remove it from the file")]
+    Reserved(String),
+    #[error("role {0} does not exist; add it to `roles`")]
+    MissingRole(String),
+    #[error(
+        "extension {0} is not installed on the leader's machine; install it on all members, or correct the name"
+    )]
+    MissingExtension(String),
+    #[error("database {name}: {what}")]
+    Database { name: String, what: String },
+    #[error("cannot read the roles and databases: {0}")]
+    Read(#[from] SessionError),
+    #[error("cannot {change}: {cause}")]
+    Change { change: Change, cause: SessionError },
+    #[error(
+        "PostgreSQL has accepted the statement to {0}, but it has had no effect; make this change with SQL"
+    )]
+    NoEffect(Change),
+    #[error(
+        "the leader has the roles and databases, but too few standbys have confirmed them, so a failover can undo \
+         them; see `howdah doctor`, and run `howdah apply` again"
+    )]
+    NotReplicated,
+}
+
+/// Returns the changes that were made, or would be. `reserved` are the roles that Howdah uses.
+pub async fn provision(
+    postgres: &LocalPostgres,
+    wanted: &Objects,
+    reserved: &[&str],
+    dry_run: bool,
+) -> Result<Vec<Change>, ProvisionError> {
+    if let Some(name) = reserved.iter().find(|name| wanted.roles.contains_key(**name)) {
+        return Err(ProvisionError::Reserved((*name).to_owned()));
+    }
+    let session = postgres.sessions.session(STATEMENT_LIMIT).await?.for_long_work().await?;
+    session.execute(UNLOGGED).await?;
+    let present = catalog::read(postgres, &session, wanted).await?;
+    let (changes, work) = (wanted.changes_from(&present), Work { postgres, session, wanted });
+    work.check(&present, &changes).await?;
+    if dry_run {
+        // An earlier attempt may have made changes that only the leader has.
+        let is_pending = changes.is_empty()
+            && !postgres.probes.is_replicated(&work.session, PLANNING_LIMIT).await?;
+        return Ok(if is_pending { vec![Change::Replicate] } else { changes });
+    }
+    for change in &changes {
+        work.make(change).await?;
+    }
+    let present = catalog::read(postgres, &work.session, wanted).await?;
+    if let Some(change) = wanted.changes_from(&present).into_iter().next() {
+        return Err(ProvisionError::NoEffect(change));
+    }
+    if !postgres.probes.is_replicated(&work.session, REPLICATION_LIMIT).await? {
+        return Err(ProvisionError::NotReplicated);
+    }
+    Ok(changes)
+}
+
+struct Work<'a> {
+    postgres: &'a LocalPostgres,
+    session: Session,
+    wanted: &'a Objects,
+}
+
+impl Work<'_> {
+    /// Finds what would fail, before anything changes.
+    async fn check(&self, present: &Objects, changes: &[Change]) -> Result<(), ProvisionError> {
+        if let Some(name) = self.wanted.missing_role(present) {
+            return Err(ProvisionError::MissingRole(name.clone()));
+        }
+        for (name, database) in &self.wanted.databases {
+            if let Some(what) = self.obstacle_to(database, present, name).await? {
+                return Err(ProvisionError::Database { name: name.clone(), what });
+            }
+        }
+        for change in changes {
+            let Change::CreateExtension { name, .. } = change else { continue };
+            let sql = "SELECT FROM pg_available_extensions WHERE name::text = $1";
+            if self.session.query(sql, &[name]).await?.is_empty() {
+                return Err(ProvisionError::MissingExtension(name.clone()));
+            }
+        }
+        self.rehearse(changes).await
+    }
+
+    /// Changes the roles in a transaction, and rolls it back.
+    async fn rehearse(&self, changes: &[Change]) -> Result<(), ProvisionError> {
+        self.session.execute("BEGIN").await?;
+        for change in changes.iter().filter(|change| change.role().is_some()) {
+            match self.make(change).await {
+                Err(ProvisionError::Change {
+                    cause: SessionError::Statement { code, .. }, ..
+                }) if code == OUT_OF_MEMORY => break,
+                other => other?,
+            }
+        }
+        Ok(self.session.execute("ROLLBACK").await?)
+    }
+
+    /// Why the database cannot have the wanted encoding and locale.
+    async fn obstacle_to(
+        &self,
+        wanted: &Database,
+        present: &Objects,
+        name: &str,
+    ) -> Result<Option<String>, SessionError> {
+        let mut encoding = None;
+        if let Some(written) = &wanted.encoding {
+            let sql = "SELECT pg_encoding_to_char(pg_char_to_encoding($1::text::name))::text";
+            let row = self.session.query(sql, &[written]).await?.pop();
+            encoding = row.map(|row| get::<String>(&row, 0, "an encoding")).transpose()?;
+            if encoding.as_ref().is_none_or(String::is_empty) {
+                return Ok(Some(format!(
+                    "PostgreSQL has no encoding `{written}`; correct the name"
+                )));
+            }
+        }
+        let wanted = Database { encoding, ..wanted.clone() };
+        if let Some(existing) = present.databases.get(name) {
+            return Ok(unchangeable(&wanted, existing));
+        }
+        if let Some(locale) = &wanted.locale {
+            let sql = "SELECT set_config('lc_monetary', $1, true)";
+            if let Err(SessionError::Statement { .. }) = self.session.query(sql, &[locale]).await {
+                return Ok(Some(format!(
+                    "the locale `{locale}` does not exist on the leader's machine; install it on all members, or write \
+                     one that `locale -a` shows"
+                )));
+            }
+        }
+        Ok(present.databases.get("template0").and_then(|template| mismatch(&wanted, template)))
+    }
+
+    async fn make(&self, change: &Change) -> Result<(), ProvisionError> {
+        let (sql, major) = (statement(change, self.wanted), self.postgres.install().major);
+        let made = async {
+            match change {
+                Change::CreateExtension { database, .. } => {
+                    let session = self.postgres.sessions.session_in(database, STATEMENT_LIMIT);
+                    session.await?.for_long_work().await?.execute(&sql).await
+                }
+                Change::Revoke { role, group } if versions::has_several_grantors(major) => {
+                    let query = format!(
+                        "SELECT pg_get_userbyid(grantor)::text FROM pg_auth_members \
+                         WHERE pg_get_userbyid(member) = {} AND pg_get_userbyid(roleid) = {}",
+                        literal(role),
+                        literal(group)
+                    );
+                    for grantor in catalog::names(&self.session, &query).await? {
+                        let sql = format!("{sql} GRANTED BY {}", identifier(&grantor));
+                        self.session.execute(&sql).await?;
+                    }
+                    Ok(())
+                }
+                _ => self.session.execute(&sql).await,
+            }
+        };
+        made.await.map_err(|cause| ProvisionError::Change { change: change.clone(), cause })
+    }
+}
+
+/// The C library accepts both `en_US.UTF-8` and `en_US.utf8`.
+fn normalized(name: &str) -> String {
+    name.to_ascii_lowercase().replace('-', "")
+}
+
+fn unchangeable(wanted: &Database, existing: &Database) -> Option<String> {
+    let properties = [
+        ("encoding", &wanted.encoding, &existing.encoding),
+        ("locale", &wanted.locale, &existing.locale),
+    ];
+    properties.into_iter().find_map(|(what, wanted, existing)| {
+        let existing = existing.as_deref().unwrap_or("a mixed one");
+        (normalized(wanted.as_ref()?) != normalized(existing)).then(|| {
+            format!(
+                "its {what} is {existing}, and cannot change; correct the file, or copy the data to a new database"
+            )
+        })
+    })
+}
+
+/// A locale for UTF-8 works only with that encoding, and for a superuser with `SQL_ASCII`.
+fn mismatch(wanted: &Database, template: &Database) -> Option<String> {
+    let encoding = wanted.encoding.as_ref().or(template.encoding.as_ref())?;
+    let locale = wanted.locale.as_ref().or(template.locale.as_ref())?;
+    (normalized(locale).contains(".utf8") && !["UTF8", "SQL_ASCII"].contains(&encoding.as_str()))
+        .then(|| format!("the locale {locale} does not fit the encoding {encoding}; write both `encoding` and `locale`"))
+}
+
+fn statement(change: &Change, wanted: &Objects) -> String {
+    let quoted = |name: &String| identifier(name);
+    match change {
+        Change::Replicate => String::new(),
+        Change::CreateRole(role) => format!("CREATE ROLE {}", quoted(role)),
+        Change::SetAttributes { role, keywords } => {
+            format!("ALTER ROLE {} {}", quoted(role), keywords.join(" "))
+        }
+        Change::SetPassword(role) => {
+            let password = wanted.roles.get(role).and_then(|role| role.password.as_ref());
+            let value = password.map_or("NULL".to_owned(), |it| literal(&verifier(it).0));
+            format!("ALTER ROLE {} PASSWORD {value}", quoted(role))
+        }
+        Change::Grant { role, group } => format!("GRANT {} TO {}", quoted(group), quoted(role)),
+        Change::Revoke { role, group } => format!("REVOKE {} FROM {}", quoted(group), quoted(role)),
+        Change::CreateDatabase { name, owner } => {
+            let Database { encoding, locale, .. } =
+                wanted.databases.get(name).cloned().unwrap_or_default();
+            let options = [
+                owner.as_ref().map(|owner| format!(" OWNER {}", quoted(owner))),
+                // Only this template can be copied with another encoding or locale.
+                (encoding.is_some() || locale.is_some()).then(|| " TEMPLATE template0".to_owned()),
+                encoding.map(|encoding| format!(" ENCODING {}", literal(&encoding))),
+                locale.map(|locale| format!(" LOCALE {}", literal(&locale))),
+            ];
+            format!(
+                "CREATE DATABASE {}{}",
+                quoted(name),
+                String::from_iter(options.into_iter().flatten())
+            )
+        }
+        Change::SetOwner { database, owner } => {
+            format!("ALTER DATABASE {} OWNER TO {}", quoted(database), quoted(owner))
+        }
+        // The agent's sessions would otherwise create it in pg_catalog.
+        Change::CreateExtension { name, .. } => format!(
+            "SET search_path = public; CREATE EXTENSION IF NOT EXISTS {} CASCADE",
+            quoted(name)
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_stay_names() {
+        let change = Change::Grant { role: "a\"; DROP".into(), group: "B".into() };
+        assert_eq!(statement(&change, &Objects::default()), r#"GRANT "B" TO "a""; DROP""#);
+    }
+
+    #[test]
+    fn encodings_and_locales_are_compared_by_their_meaning() {
+        let database = |encoding: &str, locale: &str| Database {
+            encoding: Some(encoding.to_owned()).filter(|it| !it.is_empty()),
+            locale: Some(locale.to_owned()).filter(|it| !it.is_empty()),
+            ..Database::default()
+        };
+        let existing = database("UTF8", "en_US.utf8");
+        assert_eq!(unchangeable(&database("", "en_US.UTF-8"), &existing), None);
+        assert!(unchangeable(&database("LATIN1", ""), &existing).is_some());
+        assert!(mismatch(&database("LATIN1", ""), &existing).is_some());
+        assert_eq!(mismatch(&database("LATIN1", "C"), &existing), None);
+    }
+}

@@ -1,0 +1,285 @@
+//! The numbers for the metrics. A task reads them regularly, so that a scrape costs PostgreSQL nothing, and takes the
+//! same time with any number of databases.
+
+use std::time::Duration;
+
+use howdah_core::WallTime;
+use howdah_core::status::problem::Volume;
+use howdah_core::status::{Load, Usage};
+use howdah_pgdata::session::{SessionError, TextRow};
+
+use crate::local::LocalPostgres;
+
+/// The number of slots and of databases that have their own samples.
+pub const MAX_LISTED: usize = 50;
+const INTERVAL: Duration = Duration::from_secs(15);
+const QUERY_LIMIT: Duration = Duration::from_secs(2);
+/// The sizes of the databases require a system call for each file.
+const SIZES_INTERVAL: Duration = Duration::from_secs(300);
+const SIZES_LIMIT: Duration = Duration::from_secs(60);
+/// The pause after a failed attempt, and between checks whether a server is running.
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Default)]
+pub struct Statistics {
+    /// `None` while the server is stopped, or does not answer.
+    pub server: Option<ServerStatistics>,
+    /// When `server` was last read.
+    pub read_at: Option<WallTime>,
+    /// In bytes; the largest ones. The sum of the others has an empty name.
+    pub databases: Vec<(String, u64)>,
+    /// In bytes. The WAL and the replicated log are listed only if they have their own volumes.
+    pub volumes: Vec<(Volume, Usage)>,
+    pub unarchived: Unarchived,
+    /// See `MemberFacts::checkpoint_sync_ms`.
+    pub last_sync_ms: Option<u64>,
+}
+
+/// The files that wait for `archive_command`. With Howdah's archive, that waits until the leader has archived them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unarchived {
+    pub files: u64,
+    /// The age of the oldest one.
+    pub seconds: u64,
+}
+
+/// The counters are PostgreSQL's, and begin again after a crash or a reset of its statistics.
+#[derive(Clone, Debug, Default)]
+pub struct ServerStatistics {
+    pub active: u64,
+    pub idle: u64,
+    pub idle_in_transaction: u64,
+    /// The connections that are not reserved.
+    pub connection_limit: u64,
+    pub lock_waiters: u64,
+    pub longest_query_ms: u64,
+    pub longest_transaction_ms: u64,
+    pub commits: u64,
+    pub rollbacks: u64,
+    pub deadlocks: u64,
+    pub temp_bytes: u64,
+    pub rows_returned: u64,
+    pub xid_age: u64,
+    pub multixact_age: u64,
+    /// Of `archive_command`.
+    pub archived: u64,
+    pub archive_failures: u64,
+    pub wal_bytes: u64,
+    pub timed_checkpoints: u64,
+    pub requested_checkpoints: u64,
+    pub checkpoint_write_ms: u64,
+    pub checkpoint_sync_ms: u64,
+    pub has_checksums: bool,
+    pub checksum_failures: u64,
+    /// The number of databases that had such a failure in the last minute.
+    pub databases_with_new_failure: u64,
+    /// See `MemberFacts::untuned_memory_mb`.
+    pub untuned_memory_mb: Option<u64>,
+    /// Those that retain the most WAL.
+    pub slots: Vec<SlotStatistics>,
+}
+
+#[derive(Clone, Debug)]
+pub struct SlotStatistics {
+    pub name: String,
+    pub is_active: bool,
+    /// `None` if it has no position.
+    pub retained_bytes: Option<u64>,
+    /// The age of the oldest WAL that its consumer has not confirmed.
+    pub delay: Option<Duration>,
+}
+
+impl ServerStatistics {
+    /// The mean time for which the checkpoints since `before` have flushed files. PostgreSQL can count a checkpoint when it
+    /// begins, but adds its time when it ends.
+    fn sync_ms_since(&self, before: Option<&Self>) -> Option<u64> {
+        let count = |server: &Self| server.timed_checkpoints + server.requested_checkpoints;
+        let checkpoints = count(self).checked_sub(before.map_or(0, count))?;
+        let sync_ms = self
+            .checkpoint_sync_ms
+            .checked_sub(before.map_or(0, |server| server.checkpoint_sync_ms))?;
+        (sync_ms > 0).then(|| sync_ms / checkpoints.max(1))
+    }
+}
+
+impl Statistics {
+    pub fn load(&self) -> Load {
+        let connections = self.server.as_ref().map(|it| Usage {
+            used: it.active + it.idle + it.idle_in_transaction,
+            limit: it.connection_limit,
+        });
+        let fullest =
+            self.volumes.iter().map(|(_, usage)| *usage).max_by_key(|usage| usage.percent());
+        // Each change of the status wakes all members.
+        let rounded = |Usage { used, limit }| {
+            let step = (limit / 1000).max(1);
+            Usage { used: used / step * step, limit: limit >> 20 << 20 }
+        };
+        Load { connections, volume: fullest.map(rounded) }
+    }
+}
+
+const ACTIVITY: &str = "SELECT count(*) FILTER (WHERE state IS NULL OR state NOT LIKE 'idle%'),
+  count(*) FILTER (WHERE state = 'idle'), count(*) FILTER (WHERE state LIKE 'idle in%'),
+  greatest(current_setting('max_connections')::int8 - current_setting('superuser_reserved_connections')::int8
+    - coalesce(current_setting('reserved_connections', true), '0')::int8, 0),
+  count(*) FILTER (WHERE wait_event_type = 'Lock'),
+  greatest(extract(epoch FROM now() - min(query_start) FILTER (WHERE state = 'active')) * 1000, 0)::int8,
+  greatest(extract(epoch FROM now() - min(xact_start)) * 1000, 0)::int8
+FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name <> 'howdah'";
+
+const TOTALS: &str = "SELECT sum(xact_commit), sum(xact_rollback), sum(deadlocks), sum(temp_bytes), sum(tup_returned),
+  coalesce(sum(checksum_failures), 0), count(*) FILTER (WHERE checksum_last_failure > now() - interval '1 min')
+FROM pg_stat_database";
+const AGES: &str = "SELECT greatest(max(age(datfrozenxid)), 0), greatest(max(mxid_age(datminmxid)), 0) FROM pg_database";
+const WAL: &str = "SELECT archived_count, failed_count, (SELECT coalesce(sum(size), 0) FROM pg_ls_waldir()) FROM pg_stat_archiver";
+
+const CHECKPOINTS: &str =
+    "SELECT num_timed, num_requested, write_time::int8, sync_time::int8 FROM pg_stat_checkpointer";
+const CHECKPOINTS_BEFORE_17: &str =
+    "SELECT checkpoints_timed, checkpoints_req, checkpoint_write_time::int8,
+  checkpoint_sync_time::int8 FROM pg_stat_bgwriter";
+
+const SLOTS: &str = "SELECT slot_name, active, CASE WHEN restart_lsn IS NOT NULL THEN greatest(CASE
+  WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - restart_lsn, 0)::int8 END,
+  coalesce(confirmed_flush_lsn, restart_lsn)
+FROM pg_replication_slots WHERE NOT temporary ORDER BY 3 DESC NULLS LAST, 1";
+
+/// Runs until the agent ends.
+pub(crate) async fn watch(postgres: &LocalPostgres) {
+    let server = async {
+        loop {
+            let read = postgres.checks.outcomes.note("the statistics", read(postgres).await);
+            let has_new_failure =
+                read.as_ref().is_some_and(|(server, _)| server.databases_with_new_failure > 0);
+            super::problems::damage::report(postgres, has_new_failure).await;
+            let pause = if read.is_some() { INTERVAL } else { RETRY_PAUSE };
+            postgres.checks.statistics.send_modify(|it| {
+                it.read_at = read.as_ref().map(|(_, at)| *at).or(it.read_at);
+                let sync_ms =
+                    read.as_ref().and_then(|(server, _)| server.sync_ms_since(it.server.as_ref()));
+                it.last_sync_ms = sync_ms.or(it.last_sync_ms);
+                it.server = read.map(|(server, _)| server);
+            });
+            tokio::time::sleep(pause).await;
+        }
+    };
+    let sizes = async {
+        loop {
+            tokio::time::sleep(RETRY_PAUSE).await;
+            if postgres.checks.with_statistics(|it| it.server.is_some()) {
+                let sizes = read_sizes(postgres).await;
+                let sizes = postgres.checks.outcomes.note("the sizes of the databases", sizes);
+                postgres
+                    .checks
+                    .statistics
+                    .send_modify(|it| it.databases = sizes.unwrap_or_default());
+                tokio::time::sleep(SIZES_INTERVAL).await;
+            }
+        }
+    };
+    tokio::join!(server, sizes);
+}
+
+/// A server that the guard has not started may belong to another program.
+async fn require_own_server(postgres: &LocalPostgres) -> Result<(), SessionError> {
+    postgres.server.postmaster().await.map(drop).map_err(|why| SessionError::Lost(why.to_string()))
+}
+
+fn numbers<const N: usize>(rows: &[TextRow]) -> Result<[u64; N], SessionError> {
+    const WHAT: &str = "the statistics";
+    let row =
+        rows.first().ok_or(SessionError::Answer { what: WHAT, detail: "no row".to_owned() })?;
+    let mut numbers = [0; N];
+    for (column, number) in numbers.iter_mut().enumerate() {
+        *number = row.value(column, WHAT)?;
+    }
+    Ok(numbers)
+}
+
+async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), SessionError> {
+    let checkpoints = if howdah_pgdata::versions::has_checkpointer_view(postgres.install().major) {
+        CHECKPOINTS
+    } else {
+        CHECKPOINTS_BEFORE_17
+    };
+    let now = "SELECT (extract(epoch FROM now()) * 1000)::int8, (current_setting('data_checksums') = 'on')::int,
+        (current_setting('shared_buffers') = '128MB')::int";
+    require_own_server(postgres).await?;
+    let (session, slots) =
+        (postgres.sessions.for_checks(QUERY_LIMIT).await?, format!("{SLOTS} LIMIT {MAX_LISTED}"));
+    let sql = session.repeated(&[ACTIVITY, TOTALS, AGES, WAL, checkpoints, &slots, now]).await?;
+    let answers = session.rows(&sql).await?;
+    let [activity, totals, ages, wal, checkpoints, slots, now] = answers.as_slice() else {
+        return Err(SessionError::Answer {
+            what: "the statistics",
+            detail: format!("{} results", answers.len()),
+        });
+    };
+    let slot = |row: &TextRow| {
+        let name = row.text(0, "a slot")?.to_owned();
+        Ok(SlotStatistics {
+            name,
+            is_active: row.flag(1, "a slot")?,
+            retained_bytes: row.maybe(2, "a slot")?,
+            delay: row.maybe(3, "a slot")?.map(|position| postgres.probes.wal_age(position)),
+        })
+    };
+    let mut it = ServerStatistics {
+        slots: slots.iter().map(slot).collect::<Result<_, SessionError>>()?,
+        ..Default::default()
+    };
+    [
+        it.active,
+        it.idle,
+        it.idle_in_transaction,
+        it.connection_limit,
+        it.lock_waiters,
+        it.longest_query_ms,
+        it.longest_transaction_ms,
+    ] = numbers(activity)?;
+    [
+        it.commits,
+        it.rollbacks,
+        it.deadlocks,
+        it.temp_bytes,
+        it.rows_returned,
+        it.checksum_failures,
+        it.databases_with_new_failure,
+    ] = numbers(totals)?;
+    [it.xid_age, it.multixact_age] = numbers(ages)?;
+    [it.archived, it.archive_failures, it.wal_bytes] = numbers(wal)?;
+    [
+        it.timed_checkpoints,
+        it.requested_checkpoints,
+        it.checkpoint_write_ms,
+        it.checkpoint_sync_ms,
+    ] = numbers(checkpoints)?;
+    let [now, checksums, default_buffers] = numbers(now)?;
+    it.has_checksums = checksums == 1;
+    let (state, own) = (postgres.state(), postgres.context.current_config());
+    let is_chosen = [&state.settings.parameters, &own.parameters]
+        .iter()
+        .any(|all| all.contains_key("shared_buffers"));
+    it.untuned_memory_mb =
+        (default_buffers == 1 && !is_chosen).then(howdah_pgdata::conf::memory::usable_mb).flatten();
+    Ok((it, WallTime(now)))
+}
+
+async fn read_sizes(postgres: &LocalPostgres) -> Result<Vec<(String, u64)>, SessionError> {
+    // The size of a database that has just been dropped is NULL.
+    let sql = "SELECT datname, coalesce(pg_database_size(oid), 0) FROM pg_database WHERE NOT datistemplate ORDER BY 2 DESC, 1";
+    require_own_server(postgres).await?;
+    let rows = postgres.sessions.session(SIZES_LIMIT).await?.rows(sql).await?;
+    let mut sizes: Vec<(String, u64)> = Vec::new();
+    for row in rows.iter().flatten() {
+        let name = if sizes.len() < MAX_LISTED { row.text(0, "a database")? } else { "" };
+        let bytes: u64 = row.value(1, "a size")?;
+        // Names that are not valid UTF-8 are all read as the same text.
+        match sizes.iter_mut().find(|(known, _)| known == name) {
+            Some((_, sum)) => *sum += bytes,
+            None => sizes.push((name.to_owned(), bytes)),
+        }
+    }
+    Ok(sizes)
+}
