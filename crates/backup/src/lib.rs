@@ -44,7 +44,7 @@ macro_rules! from_request_error {
 
 from_request_error!(
     RequestError,
-    howdah_pgdata::data::clone::CloneError,
+    howdah_pgdata::create::clone::CloneError,
     howdah_pgdata::data::control::ControlError,
     howdah_pgdata::files::FileError,
     howdah_pgdata::wal::history::HistoryError,

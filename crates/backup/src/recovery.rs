@@ -14,7 +14,7 @@ use howdah_core::cluster::backup::progress::Phase;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{RestorePlan, Target};
 use howdah_core::{HistoryEntry, Lsn, Timeline};
-use howdah_pgdata::data::clone::Destination;
+use howdah_pgdata::create::clone::Destination;
 use howdah_pgdata::files;
 use howdah_pgdata::install::Install;
 use howdah_pgdata::wal::history;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::{Profile, Settings, Timings};
-use howdah_pgdata::data::initdb::FirstContents;
+use howdah_pgdata::create::initdb::FirstContents;
 
 use super::reader::{self, Section, boolean};
 use super::{BootstrapConfig, PostgresqlConfig, cluster, hba, options, parameters, slots, units};

@@ -59,8 +59,8 @@ use std::time::Duration;
 
 use howdah_core::options::vip::Vip;
 use howdah_core::{MemberName, Profile, Settings, Timings};
+use howdah_pgdata::create::initdb::FirstContents;
 use howdah_pgdata::data::SideFile;
-use howdah_pgdata::data::initdb::FirstContents;
 use howdah_pgdata::hooks::Hooks;
 use howdah_pki::{
     Access, CaError, CertificateRequest, Container, Identity, Paths, Renewal, TlsStore,

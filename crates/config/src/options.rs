@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use howdah_pgdata::data::initdb::is_reserved;
+use howdah_pgdata::create::initdb::is_reserved;
 
 use crate::reader::Section;
 use crate::value::{Entry, Node, Place, Value};

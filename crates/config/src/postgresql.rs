@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 
 use howdah_core::cluster::settings::STANDBY_LIMITS;
-use howdah_pgdata::conf::settings::max_socket_dir;
 use howdah_pgdata::data::SideFile;
 use howdah_pgdata::install::{Search, data_major, search};
+use howdah_pgdata::sockets::max_socket_dir;
 use howdah_pgdata::versions::{NEWEST, OLDEST};
 
 use super::addresses::{self, HostList, host_port, parse_connect_address};

@@ -2,7 +2,7 @@
 
 use howdah_core::cluster::standby_cluster::{SourceHost, StandbyCluster};
 use howdah_pgdata::conf::{judge, settings};
-use howdah_pgdata::data::clone::Source;
+use howdah_pgdata::create::clone::Source;
 use howdah_pgdata::install;
 use serde_json::{Value, json};
 

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use howdah_core::cluster::settings::PermanentSlot;
+use howdah_pgdata::conf::judge;
 use howdah_pgdata::conf::running::{Access, Running};
-use howdah_pgdata::conf::{judge, sockets};
 use howdah_pgdata::slots::is_free_name;
+use howdah_pgdata::sockets;
 
 use crate::reader::one_line;
 use crate::secret::without_secrets;

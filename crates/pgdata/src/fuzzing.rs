@@ -6,7 +6,8 @@ use howdah_core::member::Identity;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_postgres::{Config, NoTls};
 
-use crate::data::{clone, identity};
+use crate::create::clone;
+use crate::data::identity;
 use crate::install;
 use crate::session::{Probe, Session, SessionError};
 use crate::wal::saved_wal::{self, Transaction};

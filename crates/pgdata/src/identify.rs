@@ -8,7 +8,7 @@ use howdah_core::{Position, Timeline};
 use nix::unistd::User;
 
 use crate::conf::settings::SettingsError;
-use crate::data::clone::Source;
+use crate::create::clone::Source;
 use crate::tool::Tool;
 
 pub const IDENTIFY: [&str; 3] =

@@ -8,6 +8,7 @@
 //! remove many files, on a blocking thread.
 
 pub mod conf;
+pub mod create;
 pub mod data;
 pub mod failpoint;
 pub mod files;
@@ -21,6 +22,7 @@ pub mod roles;
 pub mod server;
 pub mod session;
 pub mod slots;
+pub mod sockets;
 pub mod tool;
 pub mod versions;
 pub mod wal;

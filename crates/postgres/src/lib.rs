@@ -13,6 +13,7 @@
 //! functions that link or remove many files, on a blocking thread.
 
 pub mod actions;
+pub mod check_results;
 pub mod clients;
 pub mod configuration;
 pub mod context;
@@ -34,5 +35,5 @@ pub mod server;
 pub mod sessions;
 pub mod slots;
 pub mod source;
-pub mod statistics;
 pub mod upgrade;
+mod upgrade_files;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem, WallTime};
 use howdah_pgdata::conf::passfile::{self, Secret};
-use howdah_pgdata::data::clone::Source;
+use howdah_pgdata::create::clone::Source;
 use howdah_pgdata::roles::{self, Login};
 use howdah_pgdata::session::{Session, SessionError};
 
@@ -259,7 +259,7 @@ impl Roles {
     ) -> Result<Session, RequestError> {
         let (source, (_, password)) =
             (self.source(member, &self.context.config.rewind.username)?, self.passwords()?);
-        let session = howdah_pgdata::data::rewind::connect(&source, &password, limit).await?;
+        let session = howdah_pgdata::create::rewind::connect(&source, &password, limit).await?;
         session.execute("SET synchronous_commit = on").await?;
         Ok(session)
     }

@@ -17,8 +17,8 @@ use howdah_core::text::plain;
 use howdah_core::{ClusterState, Position, WallTime, level};
 use howdah_node::{OwnLease, clock};
 use howdah_pgdata::session::Replication;
+use howdah_postgres::check_results::statistics::Statistics;
 use howdah_postgres::details::ServerDetails;
-use howdah_postgres::statistics::Statistics;
 
 use super::ControlLoop;
 

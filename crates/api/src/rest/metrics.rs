@@ -12,7 +12,7 @@ use howdah_core::Lsn;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::status::{ClusterView, MemberReport, MemberState, ReplicationState};
 use howdah_core::text::plain;
-use howdah_postgres::statistics::Statistics;
+use howdah_postgres::check_results::statistics::Statistics;
 use howdah_proxy::ListenerStatus;
 
 use crate::metrics::{Histogram, LocalFacts, Metrics};

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use howdah_pgdata::data::clone::Destination;
+use howdah_pgdata::create::clone::Destination;
 use howdah_pgdata::data::layout::{Place, Stage};
 
 use crate::{BackupError, Result, create_dir, remove_dir};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use howdah_config::backup::{BackupConfig, FirstData};
 use howdah_core::Timeline;
 use howdah_node::clock;
-use howdah_pgdata::data::initdb::NEW_DATA;
+use howdah_pgdata::create::initdb::NEW_DATA;
 use howdah_pgdata::data::layout::{Place, Stage};
 use howdah_pgdata::files;
 use howdah_postgres::actions::rebuild;

@@ -7,7 +7,7 @@ use howdah_core::member::host::Event;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, Timeline};
-use howdah_pgdata::data::clone::Destination;
+use howdah_pgdata::create::clone::Destination;
 use howdah_pgdata::data::swap;
 use howdah_pgdata::wal::history;
 use howdah_postgres::actions::rebuild::link_wal_dir;

@@ -12,5 +12,4 @@ pub mod passfile;
 pub mod prepare;
 pub mod running;
 pub mod settings;
-pub mod sockets;
 pub mod trial;

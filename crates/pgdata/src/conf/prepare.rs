@@ -91,7 +91,7 @@ fn edit_postgresql_conf(data: &Path, edit: impl Fn(&str) -> String) -> Result<bo
 /// Removes the lock files of the sockets. No server may be running. After a power failure, the process
 /// id in the file can belong to another program, and PostgreSQL would then refuse to start.
 pub fn remove_socket_lock(settings: &PgSettings) -> Result<(), FileError> {
-    let lock_in = |dir: &Path| crate::conf::sockets::lock_file(dir, settings.port);
+    let lock_in = |dir: &Path| crate::sockets::lock_file(dir, settings.port);
     for dir in &settings.more_socket_dirs {
         // The file can belong to another user. PostgreSQL then reports this.
         let _ = files::remove_if_there(&lock_in(&settings.data_dir.join(dir)));

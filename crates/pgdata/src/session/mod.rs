@@ -317,7 +317,7 @@ pub async fn accepts_connections(
     limit: Duration,
 ) -> Result<(), SessionError> {
     let asked = async {
-        let path = crate::conf::sockets::file(socket_dir, port);
+        let path = crate::sockets::file(socket_dir, port);
         let mut stream =
             tokio::net::UnixStream::connect(path).await.map_err(SessionError::Refused)?;
         let answered = async {

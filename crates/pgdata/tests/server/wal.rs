@@ -6,8 +6,8 @@ use std::process::Command;
 
 use howdah_core::{HistoryEntry, Lsn, Timeline};
 use howdah_pgdata::conf::settings::Dynamic;
+use howdah_pgdata::create::initdb::{InitdbOptions, initdb};
 use howdah_pgdata::data::control::ControlData;
-use howdah_pgdata::data::initdb::{InitdbOptions, initdb};
 use howdah_pgdata::wal::history;
 use howdah_pgdata::wal::walscan::{DiskEnd, WalScan};
 use nix::sys::signal::Signal;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use howdah_core::member::host::Answer;
 use howdah_core::{HistoryEntry, MemberName, Position};
+use howdah_pgdata::create::rewind;
 use howdah_pgdata::data::control::ControlData;
-use howdah_pgdata::data::rewind;
 use howdah_pgdata::wal::wal_sample::Sample;
 
 use super::rebuild::rewind_source;

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use howdah_core::MemberName;
-use howdah_pgdata::data::clone::Source;
+use howdah_pgdata::create::clone::Source;
+use howdah_pgdata::create::initdb::NEW_DATA;
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::data::datadir::Marker;
-use howdah_pgdata::data::initdb::NEW_DATA;
 use howdah_pgdata::files::{self, FileError};
 use howdah_pgdata::hooks::{Method, OUTPUT_IS_IN_LOG};
 

@@ -10,7 +10,7 @@ use howdah_core::WallTime;
 use howdah_core::status::{Blocker, BlockerState, ClientSession, Clients};
 use howdah_pgdata::session::{Session, SessionError, TextRow, client_session};
 
-use super::ClientActivity;
+use crate::check_results::ClientActivity;
 
 const WHAT: &str = "the locks";
 const MAX_BLOCKERS: usize = 5;

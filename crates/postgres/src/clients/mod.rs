@@ -11,6 +11,7 @@ use howdah_core::{Problem, WallTime};
 use howdah_pgdata::session::{self, Session};
 use tokio::time::Instant;
 
+use crate::check_results::ClientActivity;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 
@@ -30,14 +31,6 @@ const COUNTS: &str = "SELECT count(*) FILTER (WHERE is_client), count(*) FILTER 
   count(*) FILTER (WHERE is_client AND (state = 'active' OR state_change > now() - interval '5 s'))
 FROM (SELECT *, application_name <> 'howdah' AS is_client FROM pg_stat_get_activity(NULL)) a
 WHERE backend_type = 'client backend'";
-
-/// The result of the last check of a primary.
-#[derive(Clone, Debug, Default)]
-pub struct ClientActivity {
-    pub clients: Clients,
-    /// The last statement of each blocker. It can contain secrets, and is not part of the status.
-    pub queries: BTreeMap<i32, String>,
-}
 
 /// What one check leaves for the next.
 #[derive(Default)]

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use howdah_core::ClusterState;
 use howdah_core::status::SettingSource;
+use howdah_pgdata::conf::adopted_hba;
 use howdah_pgdata::conf::settings::{PgSettings, RoleNames, replaces_tls, tls};
-use howdah_pgdata::conf::{adopted_hba, sockets};
 use howdah_pgdata::data::SideFile;
+use howdah_pgdata::sockets;
 use howdah_pki::Paths;
 use howdah_pki::foreign::ServerFiles;
 use howdah_pki::tls_store::Loaded;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use howdah_core::member::cascade::{self, SYNC_SLOTS as SYNC, may_have_copies};
 use howdah_pgdata::conf::adopted_values;
 use howdah_pgdata::conf::settings::{boolean, parse_sync_names};
-use howdah_pgdata::data::needs;
+use howdah_pgdata::create::needs;
 use howdah_pgdata::slots::slot_name;
 use howdah_pgdata::versions;
 

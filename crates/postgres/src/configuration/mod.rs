@@ -10,6 +10,7 @@ pub mod derived;
 pub mod fallback;
 pub mod overrides;
 pub mod refusals;
+mod source_stream;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -179,7 +180,7 @@ impl Configuration {
             Upstream::Archive => role_settings.restore_command = self.restore_command(),
             Upstream::Source(stream) => match &self.context.state().settings.standby_cluster {
                 Some(source) => {
-                    *stream = crate::source::stream(source, &config);
+                    *stream = crate::configuration::source_stream::stream(source, &config);
                     role_settings.restore_command = self.restore_command();
                 }
                 None => role_settings = role_settings.promised(),

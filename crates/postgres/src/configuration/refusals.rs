@@ -167,13 +167,13 @@ impl Configuration {
             refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()
         };
         let sockets = parameters.get("unix_socket_directories").map_or("", String::as_str);
-        let mut others = howdah_pgdata::conf::sockets::usable(
+        let mut others = howdah_pgdata::sockets::usable(
             sockets,
             &self.context.data_dir(),
             self.context.config.port,
         )
         .1;
-        let needs = howdah_pgdata::data::needs::unmet(
+        let needs = howdah_pgdata::create::needs::unmet(
             &self.context.data_dir(),
             self.context.install().major,
             &parameters,

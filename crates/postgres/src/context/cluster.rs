@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use howdah_core::{ClusterState, Lsn, MemberName, Timings};
 use howdah_pgdata::conf::passfile::Secret;
-use howdah_pgdata::data::initdb::FirstContents;
+use howdah_pgdata::create::initdb::FirstContents;
 use howdah_pgdata::hooks::Hooks;
 use howdah_pki::Paths;
 

@@ -54,7 +54,7 @@ pub async fn run(
         tool = tool.env("PGPASSFILE", passfile);
     }
     tracing::info!("running the method {name}");
-    let tool = tool.with_stall_limit(howdah_pgdata::data::clone::PREPARATION_IDLE_LIMIT);
+    let tool = tool.with_stall_limit(howdah_pgdata::create::clone::PREPARATION_IDLE_LIMIT);
     let finished = tool.run_unchecked(|line| tracing::info!(line, "{name}")).await;
     let cause = match finished {
         Ok(it) if !it.status.success() => format!("{}: {}", it.status, it.message),

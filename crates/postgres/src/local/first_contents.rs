@@ -10,7 +10,7 @@ use std::time::Duration;
 use howdah_pgdata::conf::passfile::Secret;
 use howdah_pgdata::conf::settings::{PgSettings, quote};
 use howdah_pgdata::conf::{adopted_hba, prepare};
-use howdah_pgdata::data::initdb::FirstContents;
+use howdah_pgdata::create::initdb::FirstContents;
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::install::Install;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use howdah_pgdata::conf::hba::HbaMode;
 use howdah_pgdata::conf::settings::conninfo_value;
-use howdah_pgdata::data::initdb::NEW_DATA;
+use howdah_pgdata::create::initdb::NEW_DATA;
 use howdah_pgdata::files;
 use howdah_pgdata::hooks::{OUTPUT_IS_IN_LOG, Script};
 use howdah_pgdata::roles::{self, Login};

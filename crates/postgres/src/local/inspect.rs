@@ -188,7 +188,9 @@ impl LocalPostgres {
             disk_end,
             history,
             can_rewind: (control.data_checksums || control.wal_log_hints)
-                && !crate::upgrade::rewind_would_delete_old_data(&self.context.config.data_dir),
+                && !crate::upgrade_files::rewind_would_delete_old_data(
+                    &self.context.config.data_dir,
+                ),
             shutdown_end,
             // A base backup has the control file of the server from which it was taken.
             was_writable: control.state.is_of_primary() && !has_backup_label,

@@ -10,7 +10,6 @@
 //! that requires the lease is a request to the guard, which carries it out only before the lease's
 //! deadline.
 
-mod check_results;
 pub mod first_contents;
 mod first_start;
 mod inspect;
@@ -26,6 +25,7 @@ use howdah_core::{ClusterState, Timings};
 use howdah_guard::client::GuardClient;
 use howdah_pgdata::install::Install;
 
+pub use crate::check_results::CheckResults;
 use crate::configuration::Configuration;
 use crate::context::Context;
 use crate::context::cluster::{Cluster, LocalConfig};
@@ -41,7 +41,6 @@ use crate::roles::Roles;
 use crate::server::Server;
 use crate::sessions::Sessions;
 use crate::slots::Slots;
-pub use check_results::CheckResults;
 
 /// Time limit for each call to PostgreSQL after a reload.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -60,7 +59,7 @@ pub struct LocalPostgres {
     pub probes: Arc<Probes>,
     pub log_copy: Arc<LogCopy>,
     pub checks: CheckResults,
-    pub(crate) upgrade: crate::upgrade::Work,
+    pub(crate) upgrade: crate::upgrade_files::Work,
 }
 
 impl LocalPostgres {
@@ -114,7 +113,7 @@ impl LocalPostgres {
             probes,
             log_copy,
             checks,
-            upgrade: crate::upgrade::Work::default(),
+            upgrade: crate::upgrade_files::Work::default(),
         })
     }
 

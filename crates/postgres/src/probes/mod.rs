@@ -21,13 +21,13 @@ use howdah_core::status::WalClock;
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem, Timeline};
 use howdah_os::clock::boot_now;
+use howdah_pgdata::conf::limits;
 use howdah_pgdata::conf::settings::{parse_application_name, parse_sync_names};
-use howdah_pgdata::conf::{limits, sockets};
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::session::{Probe, Replication, Session, SessionError, WalReceiver};
+use howdah_pgdata::sockets;
 use howdah_pgdata::wal::history;
 use tokio::sync::Notify;
-use write_evidence::{Writes, confirmed};
 
 use crate::configuration::Configuration;
 use crate::context::Context;
@@ -39,6 +39,7 @@ use crate::problems::Detector;
 use crate::server::Server;
 use crate::sessions::Sessions;
 use crate::slots::Slots;
+use write_evidence::{Writes, confirmed};
 
 /// The SQLSTATE if all replication slots are in use.
 const NO_FREE_SLOT: &str = "53400";

@@ -13,9 +13,9 @@ use howdah_pgdata::tool::Tool;
 use tokio::time::Instant;
 
 use super::Detector;
+use crate::check_results::statistics::Unarchived;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
-use crate::statistics::Unarchived;
 
 const QUERY_LIMIT: Duration = Duration::from_secs(2);
 

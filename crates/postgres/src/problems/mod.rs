@@ -7,12 +7,12 @@
 mod archive;
 pub(crate) mod damage;
 mod databases;
-pub(crate) mod outcomes;
 mod own_settings;
 mod program;
 pub(crate) mod replication;
 mod server;
 mod settings;
+pub mod statistics;
 pub(crate) mod tls_files;
 mod unlogged;
 mod volumes;

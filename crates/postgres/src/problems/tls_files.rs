@@ -13,6 +13,7 @@ use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::files::{Stamps, stamps};
 
 use super::Detector;
+use crate::check_results::TlsFiles;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 
@@ -21,13 +22,6 @@ const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 const FILES: &str = "SELECT setting FROM pg_settings, unnest(ARRAY['ssl_crl_file', 'ssl_crl_dir', 'ssl_dh_params_file', \
     'ssl_ca_file', 'ssl_key_file', 'ssl_cert_file']) WITH ORDINALITY w (wanted, nth) \
     WHERE name = wanted AND current_setting('ssl') = 'on' ORDER BY nth";
-
-/// The user's files that the server reads.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TlsFiles {
-    all: Vec<PathBuf>,
-    certificate: Option<PathBuf>,
-}
 
 pub(super) async fn in_force(
     postgres: &LocalPostgres,

@@ -13,11 +13,10 @@ use super::archive::{self, ArchiveWatch};
 use super::program::Program;
 use super::settings::Settings;
 use super::tls_files::TlsWatch;
-use super::{Detector, databases, replication, server, unlogged, volumes, writes};
+use super::{Detector, databases, replication, server, statistics, unlogged, volumes, writes};
 use crate::clients::{self, ClientWatch};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
-use crate::statistics;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The interval for test writes of a leader, if only they can show that its commits hang.
@@ -165,7 +164,7 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
         .problems
         .set(Detector::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
     let oldest = if postgres.context.is_first_upstream(!primary) {
-        replication::oldest_wal(&postgres.data, postgres.data_dir()).await
+        crate::data_directory::oldest_wal::oldest_wal(&postgres.data, postgres.data_dir()).await
     } else {
         None
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use howdah_core::Lsn;
 use howdah_core::cluster::settings::PermanentSlot;
-use howdah_pgdata::data::rewind;
+use howdah_pgdata::create::rewind;
 use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::session::{self, Probe, Session, SessionError, Slot};
 use howdah_pgdata::slots::{self, SlotChange};
@@ -16,8 +16,8 @@ use howdah_pgdata::versions;
 
 use super::Slots;
 use super::permanent::difference;
+use crate::data_directory::oldest_wal::oldest_wal;
 use crate::error::RequestError;
-use crate::problems::replication::oldest_wal;
 
 pub(super) const LIMIT: Duration = Duration::from_secs(4);
 /// Advancing a slot reads all WAL in between, and keeps no progress if it is cancelled.

@@ -7,7 +7,7 @@ use howdah_core::member::host::Answer;
 use howdah_core::member::source::{HostState, SourceServer, upstream_among};
 use howdah_core::{Epoch, MemberName};
 use howdah_pgdata::conf::hba::{HBA_FILE, IDENT_FILE};
-use howdah_pgdata::data::clone::{Destination, Source};
+use howdah_pgdata::create::clone::{Destination, Source};
 use howdah_pgdata::files::{self, FileError, IoContext as _};
 use howdah_pgdata::slots::{self, slot_name};
 

@@ -8,7 +8,7 @@ use howdah_core::Timeline;
 use howdah_core::cluster::standby_cluster::SourceHost;
 use howdah_core::member::source::{HostState, SourceServer};
 use howdah_core::text::Diagnostic;
-use howdah_pgdata::data::clone::Source;
+use howdah_pgdata::create::clone::Source;
 use howdah_pgdata::identify::{
     IDENTIFY, STARTS_OR_STOPS, cause, connection_option, identity, psql_args,
 };

@@ -6,52 +6,20 @@ mod hosts;
 use std::time::Duration;
 
 use howdah_core::Position;
-use howdah_core::cluster::standby_cluster::{Risk, StandbyCluster};
+use howdah_core::cluster::standby_cluster::Risk;
 use howdah_core::member::host::Answer;
 use howdah_core::member::source::{SourceReport, WalLine, upstream_among};
-use howdah_pgdata::conf::passfile;
-use howdah_pgdata::conf::settings::{SourceStream, conninfo_value};
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::files;
 use howdah_pgdata::tool::Tool;
 use howdah_pgdata::wal::walscan::{WalScan, segment_name};
 
-use crate::context::cluster::LocalConfig;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 pub use copy::{copy, set_configuration_aside};
 
 /// Time limit for fetching one segment.
 const FETCH_LIMIT: Duration = Duration::from_secs(20);
-
-/// How the WAL receiver of a standby leader connects.
-pub(crate) fn stream(source: &StandbyCluster, config: &LocalConfig) -> SourceStream {
-    let list = |part: fn(&_) -> String| source.hosts.iter().map(part).collect::<Vec<_>>().join(",");
-    let mut options = vec![
-        ("host", list(|it| it.host.clone())),
-        ("port", list(|it| it.port.to_string())),
-        ("user", config.replication.username.clone()),
-        ("passfile", passfile::path(&config.data_dir).display().to_string()),
-        // The source must not take this server for one of its own members.
-        ("application_name", format!("{}.{}", config.scope, config.name)),
-    ];
-    let timeouts = [
-        ("connect_timeout", 5),
-        ("keepalives_idle", 10),
-        ("keepalives_interval", 5),
-        ("keepalives_count", 3),
-    ];
-    options.extend(timeouts.map(|(name, value)| (name, value.to_string())));
-    // `read-write` would skip a primary with `default_transaction_read_only`, which is usual before a migration.
-    options
-        .extend((source.hosts.len() > 1).then(|| ("target_session_attrs", "primary".to_owned())));
-    options.extend(config.connection_options.clone());
-    let options = options.iter().map(|(name, value)| format!("{name}={}", conninfo_value(value)));
-    SourceStream {
-        conninfo: options.collect::<Vec<_>>().join(" "),
-        slot: source.slot.clone().unwrap_or_default(),
-    }
-}
 
 /// See `Request::ExamineSource`. It also creates the slot at the source, which a failover there can have lost.
 pub async fn examine(

@@ -15,9 +15,9 @@ use howdah_pgdata::versions;
 use serde::{Deserialize, Serialize};
 
 use super::survey::Needs;
-use super::{POSTGRES_DIRS, failed, workshop};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::{POSTGRES_DIRS, failed, workshop};
 
 const PROGRAMS: [&str; 8] =
     ["initdb", "pg_ctl", "pg_dump", "pg_dumpall", "pg_restore", "pg_upgrade", "psql", "vacuumdb"];

@@ -5,7 +5,7 @@ use std::path::Path;
 use howdah_core::MemberName;
 use howdah_core::cluster::upgrade::Upgrades;
 use howdah_pgdata::data::control::ControlData;
-use howdah_pgdata::data::layout::{Layout, Place, Stage, entries, remove_stage, tablespace_links};
+use howdah_pgdata::data::layout::{Place, Stage, entries, remove_stage};
 use howdah_pgdata::data::swap;
 use howdah_pgdata::install::data_major;
 use howdah_pgdata::wal::history;
@@ -13,9 +13,10 @@ use howdah_pgdata::wal::walscan::WalScan;
 use howdah_pgdata::{files, slots};
 
 use super::stage::{MARKER, attempt_of, stage_of};
-use super::{exclusively, failed, file_name, inventory, rehearsal, workshop};
+use super::{exclusively, rehearsal};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::{failed, file_name, inventory, workshop};
 
 /// Puts the new data of the attempt `id` in use.
 pub async fn swap(postgres: &LocalPostgres, id: u64, keep_old: bool) -> Result<(), RequestError> {
@@ -162,15 +163,4 @@ pub(super) fn remove_if_empty(dir: &Path) {
     if std::fs::remove_dir(dir).is_ok() {
         let _ = remove_stage(dir);
     }
-}
-
-/// Whether `pg_rewind` would delete a part of the old version's data, because that part is in a tablespace or a mount point.
-pub(crate) fn rewind_would_delete_old_data(data_dir: &Path) -> bool {
-    let Ok(layout) = Layout::of(data_dir) else { return false };
-    let tablespaces = tablespace_links(data_dir)
-        .unwrap_or_default()
-        .into_iter()
-        .map(|(_, it)| Place::of_tablespace(it));
-    let has_old = |place: Place| place.stays && place.stage(Stage::Previous).exists();
-    tablespaces.chain([layout.data]).chain(layout.wal).any(has_old)
 }

@@ -10,22 +10,17 @@ use howdah_pgdata::session::Session;
 use howdah_pgdata::wal::walscan::WalScan;
 use howdah_pgdata::{failpoint, files};
 
-use super::skeleton::{Relations, Skeleton};
-use super::workshop::{self, Workshop};
-use super::{attempt_dir, bundle, bundle_file, exclusively, failed, survey};
+use super::{attempt_dir, bundle_file, exclusively, survey};
 use crate::actions::{checkpoint, stop};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::skeleton::Skeleton;
+use crate::upgrade_files::workshop::{self, Workshop};
+use crate::upgrade_files::{Prepared, bundle, failed};
 
 const PORT: u16 = 1;
 /// The shutdown waits this long for the consumers of logical slots. `pg_upgrade` refuses a slot that is behind.
 const CONSUMERS_LIMIT: Duration = Duration::from_secs(5);
-
-pub(super) struct Prepared {
-    id: u64,
-    shop: Workshop,
-    relations: Relations,
-}
 
 /// An empty workshop for the running server.
 pub(super) async fn workshop(

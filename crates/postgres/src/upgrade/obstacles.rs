@@ -8,10 +8,10 @@ use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::session::{Session, SessionError, Slot};
 use howdah_pgdata::{slots, versions};
 
-use super::file_name;
 use super::survey::{LIMIT, Needs, Survey, texts};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::file_name;
 
 /// The segments that wait for the archiver are archived while clients wait.
 const MAX_UNARCHIVED: usize = 8;

@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::survey::{LIMIT, databases, despite_drops};
-use super::workshop::{self, Workshop};
-use super::{failed, leader, schema};
+use super::{leader, schema};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::failed;
+use crate::upgrade_files::workshop::{self, Workshop};
 
 pub(super) const DIR: &str = "rehearsal";
 const PORT: u16 = 2;

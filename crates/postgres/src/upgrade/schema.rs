@@ -6,11 +6,12 @@ use std::time::Duration;
 use howdah_pgdata::files;
 use howdah_pgdata::tool::Tool;
 
+use super::exclusively;
 use super::survey::{LIMIT, databases, despite_drops, texts};
-use super::workshop::Workshop;
-use super::{exclusively, failed};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::failed;
+use crate::upgrade_files::workshop::Workshop;
 
 /// A dump waits this long for a table that a client has locked.
 const LOCK_LIMIT: Duration = Duration::from_secs(30);

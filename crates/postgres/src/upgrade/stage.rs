@@ -15,10 +15,11 @@ use howdah_pgdata::data::layout::{self, Layout, Place, Stage, entries, tablespac
 use howdah_pgdata::data::{signals, swap};
 use howdah_pgdata::files::{self, FileError, IoContext};
 
-use super::bundle::{self, LINKS, Link};
-use super::{POSTGRES_DIRS, bundle_file, exclusively, failed, file_name, split_relation, walk};
+use super::{bundle_file, exclusively};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::bundle::{self, LINKS, Link};
+use crate::upgrade_files::{POSTGRES_DIRS, failed, file_name, split_relation, walk};
 
 /// In new data and in kept data, this file contains the id of the attempt.
 pub(super) const MARKER: &str = "howdah_upgrade";

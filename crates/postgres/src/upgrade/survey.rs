@@ -9,10 +9,10 @@ use howdah_pgdata::session::{Session, SessionError, Slot, TextRow, identifier, l
 use howdah_pgdata::{slots, versions};
 use serde::{Deserialize, Serialize};
 
-use super::skeleton::Relations;
-use super::workshop::Source;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::upgrade_files::skeleton::Relations;
+use crate::upgrade_files::workshop::Source;
 
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
 

@@ -6,6 +6,8 @@ use std::os::unix::fs::{MetadataExt as _, symlink};
 use howdah_core::cluster::upgrade::Upgrades;
 
 use super::*;
+use crate::upgrade_files::{Work, bundle, create_dir, file_name, inventory, skeleton, workshop};
+use std::fs;
 
 const TABLE: &str = "pg_tblspc/9/PG_16_1/5/100";
 const NEW_TABLE: &str = "pg_tblspc/9/PG_18_2/5/100";
@@ -180,7 +182,7 @@ fn links_stay_inside_the_data_directory() {
         [("base/5/100", true), ("../100", false), ("/etc/passwd", false), ("", false)]
     {
         assert_eq!(
-            parse_links(format!(r#"[{{"old": "a", "new": "{path}"}}]"#).as_bytes()).is_ok(),
+            bundle::parse_links(format!(r#"[{{"old": "a", "new": "{path}"}}]"#).as_bytes()).is_ok(),
             is_valid,
             "{path}"
         );

@@ -2,7 +2,7 @@
 
 use howdah_core::status::Usage;
 use howdah_core::status::problem::Volume;
-use howdah_postgres::statistics::{ServerStatistics, Statistics};
+use howdah_postgres::check_results::statistics::{ServerStatistics, Statistics};
 
 use super::Page;
 use super::health::seconds;

@@ -22,20 +22,16 @@ use howdah_core::{DataId, MemberName, Timeline};
 use howdah_pki::Paths;
 
 use crate::data::SideFile;
-pub use conf::RECOVERY_TARGETS;
-pub use conf::{AT_LEAST, RESERVED, Rendered, SetBy, overruled, planned, render_conf};
+use crate::sockets::max_socket_dir;
+pub use conf::{
+    AT_LEAST, RECOVERY_TARGETS, RESERVED, Rendered, SetBy, overruled, planned, render_conf,
+};
 pub use sync_names::{parse_sync_names, sync_names};
 pub use text::{
     boolean, clean_auto_conf, conninfo_value, host_options, is_patronis, quote, with_include,
     without_patronis_values,
 };
 pub use tls::replaces_tls;
-
-/// Maximum length of the path of the socket directory, in bytes. The path of a Unix socket has at most 107 bytes,
-/// including its name, which contains the port.
-pub fn max_socket_dir(port: u16) -> usize {
-    107 - format!("/.s.PGSQL.{port}").len()
-}
 
 /// PostgreSQL truncates longer names. In bytes.
 const MAX_NAME: usize = 63;

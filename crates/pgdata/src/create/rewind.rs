@@ -16,14 +16,15 @@ use tokio_postgres::config::{ChannelBinding, SslMode};
 use tokio_postgres::{Config, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use super::clone::{PREPARATION_IDLE_LIMIT, Source, TRANSFER_IDLE_LIMIT};
+use super::rewind_timeline;
 use crate::conf::hba::HbaMode;
 use crate::conf::passfile::Secret;
 use crate::conf::prepare::{PrepareError, Prepared, prepare};
 use crate::conf::settings::{Dynamic, PgSettings, SettingsError, tls};
-use crate::data::clone::{PREPARATION_IDLE_LIMIT, Source, TRANSFER_IDLE_LIMIT};
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
-use crate::data::{rewind_timeline, signals};
+use crate::data::signals;
 use crate::files::{self, FileError};
 use crate::install::Install;
 use crate::session::{self, Session, SessionError, get};

@@ -9,7 +9,7 @@ use howdah_pgdata::install::data_major;
 use super::{failed, is_foreign_in_tablespace, walk};
 use crate::error::RequestError;
 
-pub(super) const FILE: &str = "howdah_upgrade_files";
+pub(crate) const FILE: &str = "howdah_upgrade_files";
 /// The directories with the tables, and with the status of their transactions.
 const DIRS: [&str; 5] = ["base", "global", "pg_tblspc", "pg_xact", "pg_multixact"];
 
@@ -18,7 +18,7 @@ fn size_of(path: &Path) -> Option<u64> {
 }
 
 /// The server must be stopped.
-pub(super) fn record(data_dir: &Path) -> Result<(), RequestError> {
+pub(crate) fn record(data_dir: &Path) -> Result<(), RequestError> {
     let (major, mut sizes) = (data_major(data_dir).unwrap_or_default(), BTreeMap::new());
     walk(data_dir, Path::new(""), &mut |path, is_dir| {
         let is_listed =
@@ -33,7 +33,7 @@ pub(super) fn record(data_dir: &Path) -> Result<(), RequestError> {
 }
 
 /// Fails unless each listed file still has its size.
-pub(super) fn compare(dir: &Path) -> Result<(), RequestError> {
+pub(crate) fn compare(dir: &Path) -> Result<(), RequestError> {
     let damaged = |name: &Path| {
         failed(format!("{} is missing, or has changed since the upgrade", dir.join(name).display()))
     };

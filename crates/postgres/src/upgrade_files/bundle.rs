@@ -18,7 +18,7 @@ use super::skeleton::Placeholders;
 use super::{failed, file_name, is_data, split_relation, walk};
 use crate::error::RequestError;
 
-pub(super) const LINKS: &str = "howdah_links";
+pub(crate) const LINKS: &str = "howdah_links";
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The first file of a relation, relative to the old and to the new data directory.
@@ -44,7 +44,7 @@ pub(crate) fn parse_links(json: &[u8]) -> Result<Vec<Link>, String> {
 }
 
 /// Writes the bundle for the data that `pg_upgrade` has created in `dir`.
-pub(super) fn pack(
+pub(crate) fn pack(
     dir: &Path,
     major: u32,
     placeholders: &Placeholders,
@@ -94,7 +94,7 @@ fn write(dir: &Path, paths: &[PathBuf], to: &Path) -> io::Result<()> {
     tar.into_inner()?.into_inner()?.finish()?.flush()
 }
 
-pub(super) fn hash(file: &Path) -> Result<String, FileError> {
+pub(crate) fn hash(file: &Path) -> Result<String, FileError> {
     let (mut digest, mut buffer) =
         (ring::digest::Context::new(&ring::digest::SHA256), vec![0; BUFFER_BYTES]);
     let mut reader = fs::File::open(file).context("read", file)?;
@@ -108,7 +108,7 @@ pub(super) fn hash(file: &Path) -> Result<String, FileError> {
 
 /// Writes the entries that `is_wanted` selects to `dir`, with the permissions of the data directory, `mode`. The links for
 /// `pg_wal` and the tablespaces must exist.
-pub(super) fn unpack(
+pub(crate) fn unpack(
     file: &Path,
     dir: &Path,
     mode: u32,

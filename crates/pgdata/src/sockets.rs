@@ -6,8 +6,6 @@ use howdah_core::status::problem::Refusal;
 use howdah_core::text::Diagnostic;
 use nix::unistd::{AccessFlags, access};
 
-use crate::conf::settings::max_socket_dir;
-
 /// Where the psql of Debian and Red Hat looks for a socket.
 pub const SYSTEM_DIR: &str = "/var/run/postgresql";
 
@@ -80,6 +78,12 @@ pub fn was_deleted(socket: &Path, data_dir: &Path) -> bool {
     };
     // The server can finish its start between the first two checks.
     is_missing() && is_ready() && is_missing()
+}
+
+/// Maximum length of the path of the socket directory, in bytes. The path of a Unix socket has at most 107 bytes,
+/// including its name, which contains the port.
+pub fn max_socket_dir(port: u16) -> usize {
+    107 - format!("/.s.PGSQL.{port}").len()
 }
 
 #[cfg(test)]

@@ -43,7 +43,7 @@ const REPORTED_LINES: usize = 6;
 
 /// What the private servers have in common with the real one.
 #[derive(Clone, Debug)]
-pub(super) struct Source {
+pub(crate) struct Source {
     /// The role that `initdb` has created.
     pub owner: String,
     pub encoding: String,
@@ -56,7 +56,7 @@ pub(super) struct Source {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Workshop {
+pub(crate) struct Workshop {
     pub dir: PathBuf,
     pub source: Source,
     pub from: Install,
@@ -68,7 +68,7 @@ pub(super) struct Workshop {
 }
 
 /// `pg_upgrade` passes its paths to a shell, with incomplete quoting.
-pub(super) fn unusable_path(data_dir: &Path) -> Result<Option<String>, FileError> {
+pub(crate) fn unusable_path(data_dir: &Path) -> Result<Option<String>, FileError> {
     let paths = [data_dir.to_owned(), Place::of(data_dir)?.stage(Stage::Workshop)];
     let is_special = |c: char| c.is_control() || "\"'`$\\,".contains(c);
     Ok(paths.iter().find(|path| path.to_str().is_none_or(|it| it.contains(is_special))).map(|path| {
@@ -77,7 +77,7 @@ pub(super) fn unusable_path(data_dir: &Path) -> Result<Option<String>, FileError
 }
 
 /// Ends the servers of a workshop, and removes it.
-pub(super) fn remove(dir: &Path) -> Result<(), RequestError> {
+pub(crate) fn remove(dir: &Path) -> Result<(), RequestError> {
     for data in ["old", "new"] {
         howdah_guard::orphans::kill_postgres_of(&dir.join(data))?;
     }
@@ -98,10 +98,7 @@ impl Workshop {
         let dir = self.dir.clone();
         howdah_os::spawn_blocking(move || remove(&dir)).await??;
         // After a kill, the process id in it can belong to another program.
-        files::remove_if_there(&howdah_pgdata::conf::sockets::lock_file(
-            &self.socket_dir,
-            self.port,
-        ))?;
+        files::remove_if_there(&howdah_pgdata::sockets::lock_file(&self.socket_dir, self.port))?;
         Ok(())
     }
 
@@ -281,7 +278,7 @@ fn reports(dir: &Path) -> Vec<String> {
 }
 
 /// The reports, and pg_upgrade's advice: the text after its last successful step, without the names of its files.
-pub(super) fn cause(output: &str, reports: &[String]) -> Option<String> {
+pub(crate) fn cause(output: &str, reports: &[String]) -> Option<String> {
     let is_success = |line: &&str| line.trim_end().ends_with(" ok") || line.starts_with("---");
     let mut last: Vec<&str> = output.lines().rev().take_while(|line| !is_success(line)).collect();
     last.retain(|line| {
@@ -297,7 +294,7 @@ pub(super) fn cause(output: &str, reports: &[String]) -> Option<String> {
 }
 
 /// The text after each check whose result is a warning, without the names of files.
-pub(super) fn warnings(output: &str) -> Vec<String> {
+pub(crate) fn warnings(output: &str) -> Vec<String> {
     let text = |rest: &str| {
         let lines = rest
             .lines()

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::data::clone::{CloneError, Destination};
+use super::clone::{CloneError, Destination};
 use crate::data::datadir::{self, DataDir};
 use crate::data::swap::{self, SwapError};
 use crate::files::{self, FileError};

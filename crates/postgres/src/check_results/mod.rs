@@ -1,13 +1,17 @@
 //! What the [regular checks](crate::problems) have found, apart from problems.
 
+pub(crate) mod outcomes;
+pub mod statistics;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
 use howdah_core::cluster::fitness::Findings;
-use howdah_core::status::{OwnSettings, UnloggedTables};
+use howdah_core::status::{Clients, OwnSettings, UnloggedTables};
 use tokio::sync::{Notify, watch};
 
-use crate::clients::ClientActivity;
-use crate::problems::outcomes::Outcomes;
-use crate::problems::tls_files::TlsFiles;
-use crate::statistics::Statistics;
+use outcomes::Outcomes;
+use statistics::Statistics;
 
 #[derive(Default)]
 pub struct CheckResults {
@@ -48,4 +52,19 @@ impl CheckResults {
     pub fn with_statistics<T>(&self, read: impl FnOnce(&Statistics) -> T) -> T {
         read(&self.statistics.borrow())
     }
+}
+
+/// The user's files that the server reads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TlsFiles {
+    pub all: Vec<PathBuf>,
+    pub certificate: Option<PathBuf>,
+}
+
+/// The result of the last check of a primary.
+#[derive(Clone, Debug, Default)]
+pub struct ClientActivity {
+    pub clients: Clients,
+    /// The last statement of each blocker. It can contain secrets, and is not part of the status.
+    pub queries: BTreeMap<i32, String>,
 }

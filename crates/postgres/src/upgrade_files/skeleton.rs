@@ -21,7 +21,7 @@ const MAX_SEQUENCE_BYTES: u64 = 32 << 10;
 
 /// The first files of the relations, relative to the data directory. They are listed while clients write.
 #[derive(Default)]
-pub(super) struct Relations {
+pub(crate) struct Relations {
     /// `pg_upgrade` links these without reading them.
     pub linked: BTreeSet<PathBuf>,
     pub catalogs: BTreeSet<PathBuf>,
@@ -52,7 +52,7 @@ fn database_of(relation: &Path) -> &str {
     relation.parent().map_or("", file_name)
 }
 
-pub(super) struct Skeleton<'a> {
+pub(crate) struct Skeleton<'a> {
     pub data_dir: &'a Path,
     pub major: u32,
     pub control: &'a ControlData,
