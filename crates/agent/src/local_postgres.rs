@@ -1,54 +1,19 @@
-//! Gives `howdah_postgres` its part of the configuration, and what this member knows of the cluster.
+//! Gives `howdah_postgres` what this member knows of the cluster and of the archive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use howdah_backup::worker;
-use howdah_config as config;
 use howdah_config::Config;
 use howdah_core::{ClusterState, Lsn, MemberName, Problem};
 use howdah_node::NodeHandle;
-use howdah_pgdata::conf::passfile::Secret;
-use howdah_postgres::context::cluster::{Cluster, LocalConfig, Role};
+use howdah_postgres::context::cluster::{Archive, Cluster};
 
-pub(crate) fn local_config(config: &Config) -> LocalConfig {
-    let (pg, bootstrap) = (&config.postgresql, &config.bootstrap);
-    let role = |role: &config::Role| Role {
-        username: role.username.clone(),
-        password: role.password.as_ref().map(|password| Secret::new(password.reveal())),
-    };
-    LocalConfig {
-        name: config.name.clone(),
-        scope: config.scope.clone(),
-        data_dir: pg.data_dir.clone(),
-        raft_dir: config.raft.data_dir.clone(),
-        socket_dir: config.socket_dir(),
-        listen: pg.listen_hosts.join(","),
-        port: pg.port,
-        parameters: pg.parameters.clone().into_iter().chain(worker::parameters(config)).collect(),
+pub(crate) fn archive(config: &Config) -> Archive {
+    Archive {
+        parameters: worker::parameters(config),
         restore_command: worker::restore_command(config),
         source_restore_command: worker::source_restore_command(config),
-        pg_hba: pg.pg_hba.clone(),
-        pg_ident: pg.pg_ident.clone(),
-        bootstrap_hba: (!bootstrap.has_dcs_hba).then(|| bootstrap.settings.pg_hba.clone()),
-        has_parameter: config::has_parameter,
-        config_dir: pg.config_dir.clone(),
-        wal_dir: pg.wal_dir.clone(),
-        basebackup: pg.basebackup.clone(),
-        connection_options: pg.authentication.connection_options.clone(),
-        hooks: pg.hooks.clone(),
-        superuser_password: role(&pg.authentication.superuser).password,
-        superuser: pg.authentication.superuser.username.clone(),
-        replication: role(&pg.authentication.replication),
-        rewind: role(&pg.authentication.rewind),
-        monitoring: pg.authentication.monitoring.as_ref().map(role),
-        tls: config.tls.clone(),
-        initdb: bootstrap.initdb.clone(),
-        first_contents: bootstrap.first_contents.clone(),
-        has_system_socket: pg.has_system_socket,
-        copies_log: config.log.with_postgresql,
-        stop_timeout: config.stop_timeout,
-        timings: config.timings(),
     }
 }
 

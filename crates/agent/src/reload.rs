@@ -15,7 +15,6 @@ use howdah_core::cluster::operation::{ReloadError, Reloaded};
 use tokio::sync::oneshot;
 
 use crate::context::Context;
-use crate::local_postgres::local_config;
 use crate::member_record;
 
 /// Reloads the configuration, and sends or logs the result. It does not wait for a job, which may take hours or may fail
@@ -75,7 +74,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     }
     roles.monitoring = given.monitoring;
     postgres.configuration.try_parameters_again();
-    let reconfigure = |config: &Config| postgres.reconfigure(local_config(config));
+    let reconfigure = |config: &Config| postgres.reconfigure(Arc::new(config.clone()));
     match reconfigure(&config).await {
         Ok(pending) => reloaded.needs_restart = pending.into_keys().collect(),
         Err(why) => {

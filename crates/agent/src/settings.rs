@@ -9,7 +9,6 @@ use howdah_core::{Settings, level};
 use howdah_postgres::error::RequestError;
 
 use crate::context::Context;
-use crate::local_postgres::local_config;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -49,7 +48,7 @@ pub async fn run(context: Arc<Context>) {
 
 async fn reconfigure(context: &Context) -> Result<(), RequestError> {
     let _one_at_a_time = context.reloading.lock().await;
-    context.postgres.reconfigure(local_config(&context.node.configured())).await.map(drop)
+    context.postgres.reconfigure(context.node.configured()).await.map(drop)
 }
 
 async fn apply(context: &Context, old: &Settings, new: &Settings) -> Result<(), RequestError> {

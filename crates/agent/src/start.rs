@@ -26,7 +26,7 @@ use crate::callbacks::Callbacks;
 use crate::client_access::ClientAccess;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, End, Inbox, LoopEvent};
-use crate::local_postgres::{KnownCluster, local_config};
+use crate::local_postgres::{KnownCluster, archive};
 use crate::witness::Witness;
 use crate::{
     Program, certificates, directories, member_addresses, member_record, passwords, program,
@@ -203,12 +203,12 @@ impl Agent {
         directories::prepare(&config, install.major).map_err(StartError::Directory)?;
         let (node, commands) = Box::pin(open_node(config)).await?;
         let data_lock = lock_data_dir(&node.config).await?;
-        let (local, cluster) = (local_config(&node.config), KnownCluster(node.clone()));
         let postgres = LocalPostgres::new(
-            local,
+            node.configured(),
+            archive(&node.config),
             Programs::new(install, node.config.postgresql.programs.clone()),
             guard.clone(),
-            Box::new(cluster),
+            Box::new(KnownCluster(node.clone())),
             node.problems.clone(),
         );
         let postgres = Arc::new(postgres.map_err(|why| other(why.to_string()))?);

@@ -1,27 +1,6 @@
-//! A string that does not appear in logs.
+//! Keeps secrets out of what is shown of a configuration.
 
-use std::fmt;
-
-/// A secret. Its `Debug` output does not contain the text, and it has no `Display`.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Secret(String);
-
-impl Secret {
-    pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
-    }
-
-    /// Returns the text. It must not reach a log, an argument list or a file that others can read.
-    pub fn reveal(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(redacted)")
-    }
-}
+pub use howdah_pgdata::conf::passfile::Secret;
 
 /// In `pg_hba` lines, connection strings and commands, a secret follows each of these.
 const BEFORE_SECRET: [&str; 7] =

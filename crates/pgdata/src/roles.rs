@@ -118,7 +118,7 @@ async fn ensure(session: &Session, login: &Login<'_>, rights: &str) -> Result<()
     if let Some(password) = login.password {
         let verifier = match login.is_generated {
             true => verifier_of_generated(password),
-            false => postgres_protocol::password::scram_sha_256(password.expose().as_bytes()),
+            false => postgres_protocol::password::scram_sha_256(password.reveal().as_bytes()),
         };
         sql.push_str(&format!(" PASSWORD {}", literal(&verifier)));
     }
@@ -133,7 +133,7 @@ fn verifier_of_generated(password: &Secret) -> String {
         pbkdf2::PBKDF2_HMAC_SHA256,
         NonZeroU32::MIN,
         &salt,
-        password.expose().as_bytes(),
+        password.reveal().as_bytes(),
         &mut salted,
     );
     let key = |name: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name);

@@ -41,7 +41,7 @@ impl Diagnosis {
 
     /// Called before a start, and for a server of an earlier agent.
     pub(super) fn begin_diagnosis(&self) {
-        let before_start = LogEnd::now(&self.context.config.data_dir);
+        let before_start = LogEnd::now(&self.context.config.postgresql.data_dir);
         let mut diagnosis = lock(&self.findings);
         *diagnosis =
             Findings { before_start, damage: diagnosis.damage.take(), ..Findings::default() };

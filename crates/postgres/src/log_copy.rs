@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use howdah_config::Config;
 use howdah_core::text::plain;
 use howdah_pgdata::data::datadir::Marker;
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::server::server_log::log_files;
 
-use crate::context::cluster::LocalConfig;
 use crate::lock::lock;
 
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
@@ -100,8 +100,13 @@ fn read_lines(path: &Path, offset: &mut u64) -> std::io::Result<Vec<u8>> {
 pub struct LogCopy(Option<Mutex<LogTail>>);
 
 impl LogCopy {
-    pub(super) fn new(config: &LocalConfig) -> Self {
-        Self(config.copies_log.then(|| Mutex::new(LogTail::at_end(&config.data_dir))))
+    pub(super) fn new(config: &Config) -> Self {
+        Self(
+            config
+                .log
+                .with_postgresql
+                .then(|| Mutex::new(LogTail::at_end(&config.postgresql.data_dir))),
+        )
     }
 
     /// Runs until the agent ends.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use howdah_config::Role;
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem, WallTime};
 use howdah_pgdata::conf::passfile::{self, Secret};
@@ -14,7 +15,6 @@ use howdah_pgdata::session::{Session, SessionError};
 
 use crate::configuration::Configuration;
 use crate::context::Context;
-use crate::context::cluster::Role;
 use crate::error::RequestError;
 use crate::lock::lock;
 use crate::problems::Detector;
@@ -65,7 +65,8 @@ impl Roles {
 
     /// Like `passwords`, with the given state of the log.
     pub fn passwords_of(&self, state: &ClusterState) -> Result<(Secret, Secret), RequestError> {
-        let roles = self.context.current_config();
+        let config = self.context.current_config();
+        let roles = &config.postgresql.authentication;
         let pick = |configured: Option<&Secret>, shared: Option<&String>| {
             configured.cloned().or_else(|| shared.map(Secret::new)).ok_or_else(|| {
                 RequestError::Failed("the cluster's passwords have not been generated yet".into())
@@ -86,7 +87,8 @@ impl Roles {
     /// Like `passfile`, with the given state of the log.
     pub fn passfile_of(&self, state: &ClusterState) -> Result<PathBuf, RequestError> {
         let (replication, rewind) = self.passwords_of(state)?;
-        let roles = self.context.current_config();
+        let config = self.context.current_config();
+        let roles = &config.postgresql.authentication;
         let entries = [
             (roles.replication.username.as_str(), &replication),
             (&roles.rewind.username, &rewind),
@@ -99,7 +101,8 @@ impl Roles {
     /// a failure of this is only reported as a problem. Called only on the leader.
     pub async fn set_roles(&self, state: &ClusterState, epoch: Epoch) -> Result<(), RequestError> {
         let (replication, rewind) = self.passwords_of(state)?;
-        let names = self.context.current_config();
+        let config = self.context.current_config();
+        let names = &config.postgresql.authentication;
         let wanted = RolesSet { epoch, replication, rewind, monitoring: names.monitoring.clone() };
         // Locked until the roles are set: after a promotion, the job that prepares the primary and
         // the task in `passwords.rs` call this at the same time.
@@ -138,7 +141,10 @@ impl Roles {
         &self,
         session: &Session,
     ) -> Result<(Secret, bool), SessionError> {
-        let (replication, rewind) = (&self.context.config.replication, &self.context.config.rewind);
+        let (replication, rewind) = (
+            &self.context.config.postgresql.authentication.replication,
+            &self.context.config.postgresql.authentication.rewind,
+        );
         roles::fingerprint(session, [&replication.username, &rewind.username]).await
     }
 
@@ -162,7 +168,8 @@ impl Roles {
                 session.database
             );
         }
-        let names = self.context.current_config();
+        let config = self.context.current_config();
+        let names = &config.postgresql.authentication;
         let (replication, rewind) =
             (login(&names.replication, &set.replication), login(&names.rewind, &set.rewind));
         roles::ensure_roles(session, self.context.install().major, &replication, &rewind).await?;
@@ -208,7 +215,7 @@ impl Roles {
             port,
             user: user.to_owned(),
             passfile: Some(self.passfile()?),
-            options: self.context.config.connection_options.clone(),
+            options: self.context.config.postgresql.authentication.connection_options.clone(),
             tls,
         })
     }
@@ -257,8 +264,10 @@ impl Roles {
         member: &MemberName,
         limit: Duration,
     ) -> Result<Session, RequestError> {
-        let (source, (_, password)) =
-            (self.source(member, &self.context.config.rewind.username)?, self.passwords()?);
+        let (source, (_, password)) = (
+            self.source(member, &self.context.config.postgresql.authentication.rewind.username)?,
+            self.passwords()?,
+        );
         let session = howdah_pgdata::create::rewind::connect(&source, &password, limit).await?;
         session.execute("SET synchronous_commit = on").await?;
         Ok(session)

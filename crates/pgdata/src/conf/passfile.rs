@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use crate::data::SideFile;
 use crate::files::{self, FileError};
 
-/// A password. `Debug` does not show it.
+/// A password or a key. Its `Debug` output does not contain the text, and it has no `Display`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
@@ -19,14 +19,15 @@ impl Secret {
         Self(text.into())
     }
 
-    pub fn expose(&self) -> &str {
+    /// Returns the text. It must not reach a log, an argument list or a file that others can read.
+    pub fn reveal(&self) -> &str {
         &self.0
     }
 }
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
+        f.write_str("Secret(redacted)")
     }
 }
 
@@ -38,12 +39,12 @@ pub fn path(data_dir: &Path) -> PathBuf {
 pub fn write(data_dir: &Path, entries: &[(&str, &Secret)]) -> Result<PathBuf, PassfileError> {
     let mut text = String::new();
     for (user, secret) in entries {
-        for (what, value) in [("user name", *user), ("password", secret.expose())] {
+        for (what, value) in [("user name", *user), ("password", secret.reveal())] {
             if value.is_empty() || value.contains(['\n', '\r', '\0']) {
                 return Err(PassfileError::InvalidValue { user: (*user).to_owned(), what });
             }
         }
-        text.push_str(&format!("*:*:*:{}:{}\n", escape(user), escape(secret.expose())));
+        text.push_str(&format!("*:*:*:{}:{}\n", escape(user), escape(secret.reveal())));
     }
     let path = path(data_dir);
     files::write_if_changed(&path, text.as_bytes(), 0o600)?;

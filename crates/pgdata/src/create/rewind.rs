@@ -114,7 +114,7 @@ async fn connect_to(
     if let Some(address) = source.last_address {
         config.hostaddr(address);
     }
-    config.password(password.expose());
+    config.password(password.reveal());
     match &source.tls {
         None => {
             let plain = config.clone();

@@ -50,7 +50,9 @@ pub async fn copy(
     require_tablespaces(leader.missing_tablespace)?;
     link_wal_dir(postgres)?;
     let to = Destination::new(&postgres.data_dir(), postgres.install().major, leader.tablespaces)?;
-    let from = postgres.roles.source(source, &postgres.context.config.replication.username)?;
+    let from = postgres
+        .roles
+        .source(source, &postgres.context.config.postgresql.authentication.replication.username)?;
     // A copy advances its slot. If it fails, the present data needs the WAL that this member's slot retains, so
     // pg_basebackup gets a temporary one, and the leader advances this member's slot when the copy has arrived.
     let spares_slot = leader.has_free_slot && install::data_major(&postgres.data_dir()).is_some();
@@ -111,7 +113,7 @@ pub(crate) async fn transfer(
         return Ok(Answer::CopyBroke(Diagnostic(why.to_string())));
     }
     let reported = watch::Sender::new(None);
-    let mut args = postgres.context.config.basebackup.clone();
+    let mut args = postgres.context.config.postgresql.basebackup.clone();
     let lacks_slot = postgres
         .state()
         .first_upstream()

@@ -34,7 +34,9 @@ pub(super) fn settings(
         };
         return Ok(Dynamic { upstream, synchronous_standby_names, ..super::start::isolation() });
     };
-    let source = postgres.roles.source(server, &postgres.context.config.replication.username)?;
+    let source = postgres
+        .roles
+        .source(server, &postgres.context.config.postgresql.authentication.replication.username)?;
     let follow = Follow {
         host: source.host,
         port: source.port,

@@ -80,7 +80,7 @@ async fn prove(postgres: &LocalPostgres, epoch: Epoch) -> Result<(), RequestErro
             let session = postgres.sessions.session(PROOF_LIMIT).await?;
             (session, postgres.server.processes().await?)
         };
-        if postgres.context.config.restore_command.is_some() {
+        if postgres.context.archive.restore_command.is_some() {
             postgres.server.free_replay_from_store(&processes).await;
         }
         let had_walreceiver = end_walreceivers(postgres, processes).await?;

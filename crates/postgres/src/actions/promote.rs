@@ -27,7 +27,7 @@ const EXAMINATION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs `pre_promote`, ends all client sessions, and finds the end of the WAL on disk.
 pub async fn block_clients(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
-    if let Some(script) = &postgres.context.current_config().hooks.pre_promote {
+    if let Some(script) = &postgres.context.current_config().postgresql.hooks.pre_promote {
         let result = script.run(&[], postgres.context.config.stop_timeout).await;
         postgres.context.script_ended("pre_promote", result.clone());
         result.map_err(|why| RequestError::Failed(format!("pre_promote: {why}")))?;

@@ -34,19 +34,20 @@ const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
 
 /// Creates the first data of a new cluster.
 pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    if let Some(method) = &postgres.context.current_config().hooks.bootstrap {
+    if let Some(method) = &postgres.context.current_config().postgresql.hooks.bootstrap {
         return super::restore::bootstrap(postgres, method).await;
     }
     let data_dir = postgres.data_dir();
     link_wal_dir(postgres)?;
-    let options = initdb_options(&postgres.context.config.initdb);
-    let superuser = &postgres.context.config.superuser;
+    let options = initdb_options(&postgres.context.config.bootstrap.initdb);
+    let superuser = &postgres.context.config.postgresql.authentication.superuser.username;
     let to = initdb::stage(postgres.install(), &data_dir, &options, superuser).await?;
-    if postgres.context.config.first_contents != FirstContents::default() {
+    if postgres.context.config.bootstrap.first_contents != FirstContents::default() {
         let settings = PgSettings { data_dir: to.new_data(), ..postgres.configuration.settings() };
-        let password = postgres.context.config.superuser_password.as_ref();
+        let password =
+            postgres.context.config.postgresql.authentication.superuser.password.as_ref();
         Box::pin(crate::local::first_contents::fill(
-            &postgres.context.config.first_contents,
+            &postgres.context.config.bootstrap.first_contents,
             postgres.install(),
             &settings,
             password,
@@ -59,7 +60,7 @@ pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
 /// Links `pg_wal` in an empty data directory to the configured directory. New data keeps such a link.
 pub fn link_wal_dir(postgres: &LocalPostgres) -> Result<(), FileError> {
     let (data_dir, link) = (postgres.data_dir(), postgres.data_dir().join("pg_wal"));
-    let Some(wal_dir) = &postgres.context.config.wal_dir else { return Ok(()) };
+    let Some(wal_dir) = &postgres.context.config.postgresql.wal_dir else { return Ok(()) };
     if link.is_symlink()
         || !matches!(datadir::inspect(&data_dir)?, DataDir::Missing | DataDir::Empty)
     {
@@ -116,7 +117,7 @@ pub(super) fn rewind_source(
     postgres: &LocalPostgres,
     source: &MemberName,
 ) -> Result<clone::Source, RequestError> {
-    let user = &postgres.context.config.rewind.username;
+    let user = &postgres.context.config.postgresql.authentication.rewind.username;
     postgres.roles.source(source, user)
 }
 

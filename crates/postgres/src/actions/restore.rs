@@ -16,7 +16,10 @@ use crate::local::LocalPostgres;
 
 fn common_params(postgres: &LocalPostgres) -> Vec<String> {
     let config = &postgres.context.config;
-    vec![format!("--scope={}", config.scope), format!("--datadir={}", config.data_dir.display())]
+    vec![
+        format!("--scope={}", config.scope),
+        format!("--datadir={}", config.postgresql.data_dir.display()),
+    ]
 }
 
 async fn discard_if_failed(
@@ -52,8 +55,9 @@ pub(super) async fn standby(
     source: &MemberName,
 ) -> Result<bool, RequestError> {
     let config = postgres.context.current_config();
-    let from = postgres.roles.source(source, &config.replication.username)?;
-    let methods: Vec<_> = config.hooks.replica_methods.iter().collect();
+    let from =
+        postgres.roles.source(source, &config.postgresql.authentication.replication.username)?;
+    let methods: Vec<_> = config.postgresql.hooks.replica_methods.iter().collect();
     with_methods(
         postgres,
         &methods,

@@ -64,7 +64,7 @@ pub async fn stop(
     idle_limit: Duration,
     sessions_limit: Duration,
 ) -> Result<Option<String>, RequestError> {
-    if let Some(script) = &postgres.context.current_config().hooks.before_stop {
+    if let Some(script) = &postgres.context.current_config().postgresql.hooks.before_stop {
         let result = script.run(&[], idle_limit / 2).await;
         postgres.context.script_ended(
             "before_stop",

@@ -31,17 +31,18 @@ impl Configuration {
     pub(super) fn configured_parameters(&self) -> BTreeMap<String, String> {
         let settings = &self.context.state().settings;
         let mut parameters = settings.parameters.clone();
-        parameters.extend(self.context.current_config().parameters.clone());
+        parameters.extend(self.context.member_parameters());
         parameters.extend(settings.standby_cluster.iter().flat_map(|it| it.parameters.clone()));
-        let exists = self.context.config.has_parameter;
-        parameters.retain(|name, _| exists(self.context.install().major, name));
+        parameters
+            .retain(|name, _| howdah_config::has_parameter(self.context.install().major, name));
         parameters
     }
 
     /// The settings for PostgreSQL, from the configuration and the replicated log.
     pub fn settings(&self) -> PgSettings {
-        let (state, pg, mut parameters) =
-            (self.context.state(), self.context.current_config(), self.parameters());
+        let state = self.context.state();
+        let config = self.context.current_config();
+        let mut parameters = self.parameters();
         // Certificates of the user replace Howdah's, but do not switch TLS off.
         if self.context.install().has_tls
             && parameters.iter().any(|(name, value)| replaces_tls(name, value))
@@ -51,7 +52,7 @@ impl Configuration {
         // Howdah writes these two itself.
         parameters.remove("restore_command");
         let mut sockets = parameters.remove("unix_socket_directories").unwrap_or_default();
-        if pg.has_system_socket {
+        if config.postgresql.has_system_socket {
             sockets = format!("{sockets},{}", sockets::SYSTEM_DIR);
         }
         let tls = self.server_tls();
@@ -60,44 +61,50 @@ impl Configuration {
         let syncs_slots = self.syncs_slots(&parameters);
         parameters.extend(self.derived_parameters(&parameters));
         // The log is in the data directory only because of Howdah's defaults.
-        if howdah_pgdata::files::allows_group(&pg.data_dir) {
+        if howdah_pgdata::files::allows_group(&config.postgresql.data_dir) {
             parameters.entry("log_file_mode".to_owned()).or_insert_with(|| "0640".to_owned());
         }
         // After a crash, PostgreSQL otherwise syncs each file, which takes seconds while refused clients fill its log.
-        if howdah_pgdata::data::layout::supports_syncfs(&pg.data_dir) {
+        if howdah_pgdata::data::layout::supports_syncfs(&config.postgresql.data_dir) {
             parameters
                 .entry("recovery_init_sync_method".to_owned())
                 .or_insert_with(|| "syncfs".to_owned());
         }
-        let wal_volume = howdah_os::volume::Space::of(&pg.data_dir.join("pg_wal")).ok();
+        let wal_volume =
+            howdah_os::volume::Space::of(&config.postgresql.data_dir.join("pg_wal")).ok();
         PgSettings {
-            data_dir: pg.data_dir.clone(),
-            listen: pg.listen.clone(),
-            port: pg.port,
-            socket_dir: pg.socket_dir.clone(),
+            data_dir: config.postgresql.data_dir.clone(),
+            listen: config.postgresql.listen_hosts.join(","),
+            port: config.postgresql.port,
+            socket_dir: config.socket_dir(),
             cluster_name: self.context.config.scope.clone(),
             major: self.context.install().major,
             parameters,
             hba: self.configured_hba(),
-            ident: pg.pg_ident.clone(),
+            ident: config.postgresql.pg_ident.clone(),
             addresses: lock(&self.addresses).clone(),
             wal_volume_mb: wal_volume.map(|space| space.total_bytes >> 20).filter(|mb| *mb > 0),
             roles: RoleNames {
-                superuser: pg.superuser.clone(),
-                replication: pg.replication.username.clone(),
-                rewind: pg.rewind.username.clone(),
+                superuser: config.postgresql.authentication.superuser.username.clone(),
+                replication: config.postgresql.authentication.replication.username.clone(),
+                rewind: config.postgresql.authentication.rewind.username.clone(),
             },
             os_user: self.context.os_user.name.clone(),
             tls,
             ca_bundle: None,
-            has_generated_password: pg.replication.password.is_none(),
+            has_generated_password: config.postgresql.authentication.replication.password.is_none(),
             synchronous: state.may_be_synchronous(),
-            more_socket_dirs: sockets::usable(&sockets, &pg.data_dir, pg.port).0,
-            connection_options: pg.connection_options.clone(),
+            more_socket_dirs: sockets::usable(
+                &sockets,
+                &config.postgresql.data_dir,
+                config.postgresql.port,
+            )
+            .0,
+            connection_options: config.postgresql.authentication.connection_options.clone(),
             syncs_slots,
             // An agent of version 0.2.0 would connect without TLS.
             requires_tls: state.feature_level >= howdah_core::level::V0_3_0
-                && tls::is_required(&pg.connection_options),
+                && tls::is_required(&config.postgresql.authentication.connection_options),
             awaited_slots: None,
             is_awaited: false,
             standby_silence_s: self.context.timings().standby_silence.as_secs(),
@@ -113,9 +120,7 @@ impl Configuration {
     /// Whether no configured lines replace the `pg_hba.conf` of adopted data.
     pub(super) fn may_use_adopted_hba(&self) -> bool {
         let was_changed = self.context.state().settings_history.hba_was_changed;
-        self.context.current_config().bootstrap_hba.is_some()
-            && self.own_hba().is_empty()
-            && !was_changed
+        self.context.bootstrap_hba().is_some() && self.own_hba().is_empty() && !was_changed
     }
 
     /// The lines of `pg_hba` and `pg_ident` that are in force, unless they are the cluster's.
@@ -123,10 +128,10 @@ impl Configuration {
         let (config, mut found) = (self.context.current_config(), Vec::new());
         let lists = [
             ("pg_hba", self.own_hba(), self.may_use_adopted_hba()),
-            ("pg_ident", config.pg_ident.clone(), config.pg_ident.is_empty()),
+            ("pg_ident", config.postgresql.pg_ident.clone(), config.postgresql.pg_ident.is_empty()),
         ];
         for (list, configured, may_be_adopted) in lists {
-            let adopted = adopted_hba::lines(&config.data_dir, &format!("{list}.conf"))?;
+            let adopted = adopted_hba::lines(&config.postgresql.data_dir, &format!("{list}.conf"))?;
             match adopted.filter(|_| may_be_adopted) {
                 Some(lines) => found.push((list, SettingSource::ServerFile, lines)),
                 None if configured.is_empty() => {}
@@ -139,16 +144,20 @@ impl Configuration {
     /// `pg_hba` or `pg_ident`, if this file was edited since the server started, although its lines have no effect.
     pub fn edited_unused_files(&self) -> Vec<&'static str> {
         let config = self.context.current_config();
-        let modified = |name: &str| config.data_dir.join(name).metadata().ok()?.modified().ok();
+        let modified =
+            |name: &str| config.postgresql.data_dir.join(name).metadata().ok()?.modified().ok();
         let Some(started) = modified("postmaster.opts") else { return Vec::new() };
         let is_in_vain = |(name, may_apply): &(&str, bool)| {
             let file = format!("{name}.conf");
             let applies = *may_apply
-                && adopted_hba::lines(&config.data_dir, &file).is_ok_and(|lines| lines.is_some());
+                && adopted_hba::lines(&config.postgresql.data_dir, &file)
+                    .is_ok_and(|lines| lines.is_some());
             !applies && modified(&file) > Some(started)
         };
-        let files =
-            [("pg_hba", self.may_use_adopted_hba()), ("pg_ident", config.pg_ident.is_empty())];
+        let files = [
+            ("pg_hba", self.may_use_adopted_hba()),
+            ("pg_ident", config.postgresql.pg_ident.is_empty()),
+        ];
         files.into_iter().filter(is_in_vain).map(|(name, _)| name).collect()
     }
 
@@ -159,12 +168,12 @@ impl Configuration {
             .settings
             .parameters
             .iter()
-            .filter(|(name, _)| !own.parameters.contains_key(*name));
+            .filter(|(name, _)| !own.postgresql.parameters.contains_key(*name));
         let replaces = |(name, value): (&String, &String)| replaces_tls(name, value);
         // Each status needs the result, so the parameters are usually not copied.
         let is_as_configured = lock(&self.fallback).is_unused();
         let is_replaced = match is_as_configured {
-            true => common.chain(&own.parameters).any(replaces),
+            true => common.chain(&own.postgresql.parameters).any(replaces),
             false => self.parameters().iter().any(replaces),
         };
         self.context.config.tls.is_some() && self.context.install().has_tls && !is_replaced
@@ -174,7 +183,10 @@ impl Configuration {
         let paths = self.context.config.tls.as_ref().filter(|_| self.uses_member_certificate())?;
         let kept = lock(&self.kept_certificates).clone();
         Some(kept.unwrap_or_else(|| {
-            howdah_pgdata::data::modes::with_private_key(paths, &self.context.config.data_dir)
+            howdah_pgdata::data::modes::with_private_key(
+                paths,
+                &self.context.config.postgresql.data_dir,
+            )
         }))
     }
 
@@ -193,7 +205,9 @@ impl Configuration {
         &self,
         last_valid: Option<Arc<Loaded>>,
     ) -> Result<(), RequestError> {
-        let dir = SideFile::Certificates.path(&self.context.config.data_dir).join("last-valid");
+        let dir = SideFile::Certificates
+            .path(&self.context.config.postgresql.data_dir)
+            .join("last-valid");
         let is_needed = last_valid.is_some();
         // An earlier agent may have left a copy.
         if is_needed == lock(&self.kept_certificates).is_some() && (is_needed || !dir.exists()) {

@@ -33,11 +33,11 @@ impl Configuration {
         if let Some(source) = &self.context.state().settings.standby_cluster {
             return source
                 .restore_command()
-                .or(self.context.config.source_restore_command.as_ref())
+                .or(self.context.archive.source_restore_command.as_ref())
                 .cloned();
         }
         let own = self.parameters().remove("restore_command").filter(|command| !command.is_empty());
-        own.or_else(|| self.context.config.restore_command.clone())
+        own.or_else(|| self.context.archive.restore_command.clone())
     }
 
     pub(super) fn restore_command_in_use(&self) -> Option<String> {

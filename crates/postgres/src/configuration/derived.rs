@@ -39,7 +39,7 @@ impl Configuration {
         &self,
         configured: &BTreeMap<String, String>,
     ) -> BTreeMap<String, String> {
-        let mut derived = adopted_values::kept(&self.context.config.data_dir);
+        let mut derived = adopted_values::kept(&self.context.config.postgresql.data_dir);
         derived.retain(|name, _| !configured.contains_key(name));
         let wanted = configured
             .iter()
@@ -47,7 +47,8 @@ impl Configuration {
             .map(|(name, it)| (name.clone(), it.clone()))
             .collect();
         let major = self.context.install().major;
-        let needs = needs::unmet(&self.context.config.data_dir, major, &wanted).into_iter();
+        let needs =
+            needs::unmet(&self.context.config.postgresql.data_dir, major, &wanted).into_iter();
         derived.extend(needs.map(|it| (it.name.to_owned(), it.value)));
         // Behind another standby, PostgreSQL can neither advance nor drop its copies. Without feedback, vacuum invalidates them.
         if versions::has_slot_sync(major)

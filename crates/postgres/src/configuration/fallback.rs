@@ -103,7 +103,8 @@ fn suspects(cause: &str, worked: Option<&Values>, failed: &Values) -> Vec<String
 impl Configuration {
     /// `None` if no start is recorded.
     fn worked(&self) -> Option<Values> {
-        let bytes = std::fs::read(SideFile::Parameters.path(&self.context.config.data_dir));
+        let bytes =
+            std::fs::read(SideFile::Parameters.path(&self.context.config.postgresql.data_dir));
         serde_json::from_slice(&bytes.ok()?).ok()
     }
 
@@ -112,7 +113,8 @@ impl Configuration {
         let trial = move || {
             let judge = Judge { bin_dir: &context.install().bin_dir, user: &context.os_user };
             let tls = kept.as_ref().or(context.config.tls.as_ref());
-            Trial { judge, data_dir: &context.config.data_dir, tls }.refused_changes(&old, &new)
+            Trial { judge, data_dir: &context.config.postgresql.data_dir, tls }
+                .refused_changes(&old, &new)
         };
         howdah_os::spawn_blocking(trial).await.unwrap_or_default()
     }
@@ -153,7 +155,7 @@ impl Configuration {
 
     pub(crate) fn start_has_succeeded(&self) {
         let Some(parameters) = lock(&self.fallback).starting.take() else { return };
-        let path = SideFile::Parameters.path(&self.context.config.data_dir);
+        let path = SideFile::Parameters.path(&self.context.config.postgresql.data_dir);
         let text = serde_json::to_vec(&parameters).unwrap_or_default();
         if let Err(why) = files::write_if_changed(&path, &text, 0o600) {
             tracing::warn!(%why, "cannot record the parameters with which PostgreSQL has started");

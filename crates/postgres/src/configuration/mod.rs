@@ -156,16 +156,16 @@ impl Configuration {
         let config = self.context.current_config();
         // Lines in `bootstrap.dcs` take precedence over the data's own. If the cluster has other lines than this
         // member's `bootstrap`, they can be from there.
-        if config.bootstrap_hba.as_ref() == Some(&self.context.state().settings.pg_hba) {
-            adopted_hba::mark_if_new(&config.data_dir)?;
+        if self.context.bootstrap_hba() == Some(&self.context.state().settings.pg_hba) {
+            adopted_hba::mark_if_new(&config.postgresql.data_dir)?;
         }
         if self.may_use_adopted_hba() {
-            settings.hba =
-                adopted_hba::lines(&config.data_dir, "pg_hba.conf")?.unwrap_or(settings.hba);
+            settings.hba = adopted_hba::lines(&config.postgresql.data_dir, "pg_hba.conf")?
+                .unwrap_or(settings.hba);
         }
-        if config.pg_ident.is_empty() {
-            settings.ident =
-                adopted_hba::lines(&config.data_dir, "pg_ident.conf")?.unwrap_or_default();
+        if config.postgresql.pg_ident.is_empty() {
+            settings.ident = adopted_hba::lines(&config.postgresql.data_dir, "pg_ident.conf")?
+                .unwrap_or_default();
         }
         lock(&self.refused).leave_out(&mut settings);
         let mut role_settings = role_settings.clone();
@@ -201,8 +201,10 @@ impl Configuration {
     }
 
     fn take_over_files(&self) -> Result<(), RequestError> {
-        let (data_dir, config_dir) =
-            (&self.context.config.data_dir, self.context.config.config_dir.as_deref());
+        let (data_dir, config_dir) = (
+            &self.context.config.postgresql.data_dir,
+            self.context.config.postgresql.config_dir.as_deref(),
+        );
         if let Some(from) =
             adopted_conf::take_over(data_dir, config_dir, self.context.install().major)?
         {
@@ -216,7 +218,7 @@ impl Configuration {
 
     /// Called before a start.
     pub(super) async fn keep_adopted_values(&self) -> Result<(), RequestError> {
-        let data_dir = &self.context.config.data_dir;
+        let data_dir = &self.context.config.postgresql.data_dir;
         if !adopted_values::is_first_use(data_dir)? {
             return Ok(());
         }

@@ -127,7 +127,7 @@ impl Configuration {
     /// The member's own `pg_hba` lines that apply.
     pub(crate) fn own_hba(&self) -> Vec<String> {
         let config = self.context.current_config();
-        lock(&self.refused).own_hba(&config.pg_hba)
+        lock(&self.refused).own_hba(&config.postgresql.pg_hba)
     }
 
     /// Lets PostgreSQL judge everything again, because an operator may have removed a cause.
@@ -170,7 +170,7 @@ impl Configuration {
         let mut others = howdah_pgdata::sockets::usable(
             sockets,
             &self.context.data_dir(),
-            self.context.config.port,
+            self.context.config.postgresql.port,
         )
         .1;
         let needs = howdah_pgdata::create::needs::unmet(
@@ -253,8 +253,11 @@ impl Configuration {
         session: &Session,
         list: &'static str,
     ) -> Result<Vec<((&'static str, String), String)>, RequestError> {
-        let path =
-            self.context.config.data_dir.join(if list == "pg_hba" { HBA_FILE } else { IDENT_FILE });
+        let path = self.context.config.postgresql.data_dir.join(if list == "pg_hba" {
+            HBA_FILE
+        } else {
+            IDENT_FILE
+        });
         let before = files::read_if_there(&path)?;
         let text = String::from_utf8_lossy(before.as_deref().unwrap_or_default());
         let errors = match list {

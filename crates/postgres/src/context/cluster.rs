@@ -1,70 +1,19 @@
-//! What [`LocalPostgres`](crate::local::LocalPostgres) needs to know of the member's configuration, and of the cluster.
+//! What [`LocalPostgres`](crate::local::LocalPostgres) needs to know of the crates above it: the cluster, and the archive.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
-use howdah_core::{ClusterState, Lsn, MemberName, Timings};
-use howdah_pgdata::conf::passfile::Secret;
-use howdah_pgdata::create::initdb::FirstContents;
-use howdah_pgdata::hooks::Hooks;
-use howdah_pki::Paths;
+use howdah_core::{ClusterState, Lsn, MemberName};
 
-#[derive(Clone, Debug)]
-pub struct LocalConfig {
-    pub name: MemberName,
-    /// The name of the cluster.
-    pub scope: String,
-    pub data_dir: PathBuf,
-    pub raft_dir: PathBuf,
-    pub socket_dir: PathBuf,
-    /// Comma-separated, as in `listen_addresses`.
-    pub listen: String,
-    pub port: u16,
+/// How PostgreSQL reaches Howdah's own archive. It is empty if `backup` is not configured.
+#[derive(Clone, Debug, Default)]
+pub struct Archive {
+    /// The parameters with which PostgreSQL archives WAL. They override the member's.
     pub parameters: BTreeMap<String, String>,
     /// Used unless the parameters contain one.
     pub restore_command: Option<String>,
     /// Reads the archive that `backup.bootstrap.follow` names.
     pub source_restore_command: Option<String>,
-    pub pg_hba: Vec<String>,
-    pub pg_ident: Vec<String>,
-    /// The lines of `bootstrap.pg_hba`; `None` if `bootstrap.dcs` has lines, which take precedence.
-    pub bootstrap_hba: Option<Vec<String>>,
-    /// False for a parameter that only other major versions than this one have. It is left out.
-    pub has_parameter: fn(u32, &str) -> bool,
-    /// Where the configuration of existing data may be.
-    pub config_dir: Option<PathBuf>,
-    /// Where new data gets its `pg_wal`.
-    pub wal_dir: Option<PathBuf>,
-    /// Further arguments for pg_basebackup.
-    pub basebackup: Vec<String>,
-    /// See [`PgSettings::connection_options`](howdah_pgdata::conf::settings::PgSettings::connection_options).
-    pub connection_options: Vec<(&'static str, String)>,
-    pub hooks: Hooks,
-    pub superuser: String,
-    /// Set only in a new cluster.
-    pub superuser_password: Option<Secret>,
-    pub replication: Role,
-    pub rewind: Role,
-    pub monitoring: Option<Role>,
-    pub tls: Option<Paths>,
-    /// Options for initdb, such as `encoding=UTF8`.
-    pub initdb: Vec<String>,
-    pub first_contents: FirstContents,
-    /// The server also has a socket where psql looks for it.
-    pub has_system_socket: bool,
-    /// Howdah's log gets a copy of the server's.
-    pub copies_log: bool,
-    pub stop_timeout: Duration,
-    /// The time limits until the cluster's settings are known.
-    pub timings: Timings,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Role {
-    pub username: String,
-    pub password: Option<Secret>,
 }
 
 /// The cluster, as this member knows it now.

@@ -3,26 +3,29 @@
 pub mod cluster;
 pub mod programs;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use cluster::{Cluster, LocalConfig};
+use howdah_config::Config;
 use howdah_core::status::ProblemStore;
 use howdah_core::{ClusterState, MemberName, Timings};
 use howdah_pgdata::install::Install;
 use howdah_pgdata::slots::slot_name;
 use nix::unistd::{User, geteuid};
-use programs::Programs;
 use tokio::sync::{Notify, watch};
 
 use crate::error::RequestError;
 use crate::lock::lock;
+use cluster::{Archive, Cluster};
+use programs::Programs;
 
 pub struct Context {
     /// The configuration at the start of this agent.
-    pub(crate) config: LocalConfig,
+    pub(crate) config: Arc<Config>,
+    pub(crate) archive: Archive,
     /// The configuration, with the changes of all reloads.
-    current_config: Mutex<Arc<LocalConfig>>,
+    current_config: Mutex<Arc<Config>>,
     pub(crate) programs: Programs,
     pub(crate) os_user: User,
     pub(crate) cluster: Box<dyn Cluster>,
@@ -35,7 +38,8 @@ pub struct Context {
 
 impl Context {
     pub(super) fn new(
-        config: LocalConfig,
+        config: Arc<Config>,
+        archive: Archive,
         programs: Programs,
         cluster: Box<dyn Cluster>,
         problems: Arc<dyn ProblemStore>,
@@ -43,10 +47,11 @@ impl Context {
         let text = "the operating system user of howdah has no entry in the user database";
         let os_user = User::from_uid(geteuid()).ok().flatten();
         let os_user = os_user.ok_or_else(|| RequestError::Failed(text.into()))?;
-        let current_config = Mutex::new(Arc::new(config.clone()));
+        let current_config = Mutex::new(config.clone());
         let (probe_now, check_now) = Default::default();
         Ok(Self {
             config,
+            archive,
             current_config,
             programs,
             os_user,
@@ -75,17 +80,17 @@ impl Context {
             .map_err(|why| RequestError::Failed(why.to_string()))
     }
 
-    pub(super) fn set_config(&self, config: LocalConfig) {
-        *lock(&self.current_config) = config.into();
+    pub(super) fn set_config(&self, config: Arc<Config>) {
+        *lock(&self.current_config) = config;
     }
 
     pub fn data_dir(&self) -> PathBuf {
-        self.config.data_dir.clone()
+        self.config.postgresql.data_dir.clone()
     }
 
     /// The time limits that follow from the cluster's settings.
     pub fn timings(&self) -> Timings {
-        self.state().timings().unwrap_or(self.config.timings)
+        self.state().timings().unwrap_or_else(|| self.config.timings())
     }
 
     /// The replicated state that this member has applied.
@@ -111,8 +116,21 @@ impl Context {
     }
 
     /// The configuration, with the changes of all reloads.
-    pub(crate) fn current_config(&self) -> Arc<LocalConfig> {
+    pub(crate) fn current_config(&self) -> Arc<Config> {
         lock(&self.current_config).clone()
+    }
+
+    /// The parameters of this member, with those for Howdah's own archive.
+    pub(crate) fn member_parameters(&self) -> BTreeMap<String, String> {
+        let mut parameters = self.current_config().postgresql.parameters.clone();
+        parameters.extend(self.archive.parameters.clone());
+        parameters
+    }
+
+    /// The lines of `bootstrap.pg_hba`; `None` if `bootstrap.dcs` has lines, which take precedence.
+    pub(crate) fn bootstrap_hba(&self) -> Option<&Vec<String>> {
+        let bootstrap = &self.config.bootstrap;
+        (!bootstrap.has_dcs_hba).then_some(&bootstrap.settings.pg_hba)
     }
 
     /// Requests a probe without waiting for the next regular one.

@@ -125,7 +125,7 @@ pub struct DataDirectory {
 impl DataDirectory {
     pub(super) fn open(context: Arc<Context>) -> Result<Self, RequestError> {
         let identity_at_start =
-            identity_at_start(&context.config.data_dir, &context.config.raft_dir)?;
+            identity_at_start(&context.config.postgresql.data_dir, &context.config.raft.data_dir)?;
         let progress = Mutex::new((Progress::default(), Instant::now()));
         let (segment_size, oldest_wal, idle_rewind, copied_to, announced_size, inspected_to) =
             Default::default();
@@ -149,7 +149,8 @@ impl DataDirectory {
 
     /// Replaces the identity file, and flushes it to disk.
     pub async fn save_identity(&self, identity: Identity) -> Result<(), RequestError> {
-        let (data_dir, raft_dir) = (self.context.data_dir(), self.context.config.raft_dir.clone());
+        let (data_dir, raft_dir) =
+            (self.context.data_dir(), self.context.config.raft.data_dir.clone());
         howdah_os::spawn_blocking(move || save_identity(&identity, &data_dir, &raft_dir)).await?
     }
 
@@ -172,7 +173,8 @@ impl DataDirectory {
 
     /// Whether the data directory has contained this cluster's data. If so, a copy may replace what is left of it.
     pub(super) fn has_data_of_cluster(&self) -> Result<bool, RequestError> {
-        let Loaded::Valid(identity) = identity::load(&self.context.config.data_dir)? else {
+        let Loaded::Valid(identity) = identity::load(&self.context.config.postgresql.data_dir)?
+        else {
             return Ok(false);
         };
         Ok(identity.descends_from(

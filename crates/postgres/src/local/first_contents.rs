@@ -106,7 +106,7 @@ async fn run(
         .env("POSTGRES_USER", user)
         .env("POSTGRES_DB", database);
     let shell = password.iter().fold(shell, |shell, it| {
-        shell.env("POSTGRES_PASSWORD", it.expose()).env("PGPASSWORD", it.expose())
+        shell.env("POSTGRES_PASSWORD", it.reveal()).env("PGPASSWORD", it.reveal())
     });
     run_scripts(shell, dir).await
 }

@@ -29,12 +29,12 @@ impl LocalPostgres {
         }
         self.roles.set_roles(&state, state.epoch()).await?;
         let superuser = Login {
-            name: &config.superuser,
-            password: config.superuser_password.as_ref(),
+            name: &config.postgresql.authentication.superuser.username,
+            password: config.postgresql.authentication.superuser.password.as_ref(),
             is_generated: false,
         };
         roles::set_password(&session, &superuser).await?;
-        if let Some(script) = &config.hooks.post_bootstrap {
+        if let Some(script) = &config.postgresql.hooks.post_bootstrap {
             let (role_settings, mode) = self.configuration.last_written();
             self.configuration.write_files(role_settings.clone(), HbaMode::LocalOnly)?;
             let running = async {
@@ -53,10 +53,17 @@ impl LocalPostgres {
 
     async fn run_post_bootstrap(&self, script: &Script) -> Result<(), RequestError> {
         let config = &self.context.config;
-        let (host, port) = (config.socket_dir.display().to_string(), config.port.to_string());
-        let (dir, user) = (conninfo_value(&host), conninfo_value(&config.superuser));
+        let (host, port) =
+            (config.socket_dir().display().to_string(), config.postgresql.port.to_string());
+        let (dir, user) = (
+            conninfo_value(&host),
+            conninfo_value(&config.postgresql.authentication.superuser.username),
+        );
         let tool = script.tool().arg(format!("dbname=postgres user={user} host={dir} port={port}"));
-        let tool = tool.env("PGHOST", host).env("PGPORT", port).env("PGUSER", &config.superuser);
+        let tool = tool
+            .env("PGHOST", host)
+            .env("PGPORT", port)
+            .env("PGUSER", &config.postgresql.authentication.superuser.username);
         // There is no standby yet for which commits could wait.
         let tool = tool.env("PGOPTIONS", "-c synchronous_commit=local -c statement_timeout=0");
         tracing::info!("running post_bootstrap");

@@ -189,7 +189,7 @@ impl LocalPostgres {
             history,
             can_rewind: (control.data_checksums || control.wal_log_hints)
                 && !crate::upgrade_files::rewind_would_delete_old_data(
-                    &self.context.config.data_dir,
+                    &self.context.config.postgresql.data_dir,
                 ),
             shutdown_end,
             // A base backup has the control file of the server from which it was taken.

@@ -20,6 +20,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_config::Config;
 use howdah_core::status::ProblemStore;
 use howdah_core::{ClusterState, Timings};
 use howdah_guard::client::GuardClient;
@@ -28,7 +29,7 @@ use howdah_pgdata::install::Install;
 pub use crate::check_results::CheckResults;
 use crate::configuration::Configuration;
 use crate::context::Context;
-use crate::context::cluster::{Cluster, LocalConfig};
+use crate::context::cluster::{Archive, Cluster};
 use crate::context::programs::Programs;
 use crate::data_directory::DataDirectory;
 use crate::diagnosis::Diagnosis;
@@ -65,13 +66,14 @@ pub struct LocalPostgres {
 impl LocalPostgres {
     /// Reads the identity file, and completes an interrupted replacement of the data directory.
     pub fn new(
-        config: LocalConfig,
+        config: Arc<Config>,
+        archive: Archive,
         programs: Programs,
         guard: GuardClient,
         cluster: Box<dyn Cluster>,
         problems: Arc<dyn ProblemStore>,
     ) -> Result<Self, RequestError> {
-        let context = Arc::new(Context::new(config, programs, cluster, problems)?);
+        let context = Arc::new(Context::new(config, archive, programs, cluster, problems)?);
         let data = Arc::new(DataDirectory::open(context.clone())?);
         let server = Arc::new(Server::new(context.clone(), guard));
         let sessions = Arc::new(Sessions::new(context.clone()));
@@ -137,7 +139,7 @@ impl LocalPostgres {
     /// restart.
     pub async fn reconfigure(
         &self,
-        config: LocalConfig,
+        config: Arc<Config>,
     ) -> Result<BTreeMap<String, String>, RequestError> {
         let previous_hba = self.configuration.own_hba();
         self.context.set_config(config);

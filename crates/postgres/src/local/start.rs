@@ -142,7 +142,7 @@ impl LocalPostgres {
                         self.configuration.start_has_failed(cause).await;
                     }
                     let cause = cause.map(|cause| cause.text).unwrap_or_else(|| {
-                        format!("see {}/log", self.context.config.data_dir.display())
+                        format!("see {}/log", self.context.config.postgresql.data_dir.display())
                     });
                     return Err(RequestError::Failed(format!(
                         "PostgreSQL ended during its start: {cause}"

@@ -161,9 +161,9 @@ impl Probes {
     /// Finds out whether the agent's socket is the reason for a failed connection.
     pub(super) fn check_socket(&self) -> NoStatus {
         let config = &self.context.config;
-        sockets::admit_owner(&config.socket_dir, config.port);
-        let socket = sockets::file(&config.socket_dir, config.port);
-        if !sockets::was_deleted(&socket, &config.data_dir) {
+        sockets::admit_owner(&config.socket_dir(), config.postgresql.port);
+        let socket = sockets::file(&config.socket_dir(), config.postgresql.port);
+        if !sockets::was_deleted(&socket, &config.postgresql.data_dir) {
             return NoStatus::NotReady;
         }
         let problem = Problem::SocketMissing(socket.display().to_string());
@@ -208,7 +208,8 @@ impl Probes {
         // PostgreSQL pauses the replay when the primary has raised a limit, and has then updated the control file.
         if probe.replay_paused
             && let Ok(control) =
-                ControlData::read(self.context.install(), &self.context.config.data_dir).await
+                ControlData::read(self.context.install(), &self.context.config.postgresql.data_dir)
+                    .await
             && limits::are_too_low(session, &control).await?
         {
             seen.replay = Replay::NeedsRestart;
@@ -293,7 +294,7 @@ impl Probes {
     fn commits_wait_for_replay(&self) -> bool {
         let (name, state, config) =
             ("synchronous_commit", self.context.state(), self.context.current_config());
-        let value = config.parameters.get(name).or(state.settings.parameters.get(name));
+        let value = config.postgresql.parameters.get(name).or(state.settings.parameters.get(name));
         value.is_some_and(|value| value.eq_ignore_ascii_case("remote_apply"))
     }
 

@@ -93,9 +93,7 @@ fn own_value(
         "" => SettingSource::Environment,
         _ if file.ends_with("/postgresql.auto.conf") => SettingSource::AlterSystem,
         _ if !is_of_howdah => SettingSource::ServerFile,
-        _ if postgres.context.current_config().parameters.contains_key(name) => {
-            SettingSource::MemberFile
-        }
+        _ if postgres.context.member_parameters().contains_key(name) => SettingSource::MemberFile,
         _ => return Ok(None),
     };
     let is_common = match postgres.state().settings.parameters.get(name) {

@@ -156,7 +156,7 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
     let [now, checksums, default_buffers] = numbers(now)?;
     it.has_checksums = checksums == 1;
     let (state, own) = (postgres.state(), postgres.context.current_config());
-    let is_chosen = [&state.settings.parameters, &own.parameters]
+    let is_chosen = [&state.settings.parameters, &own.postgresql.parameters]
         .iter()
         .any(|all| all.contains_key("shared_buffers"));
     it.untuned_memory_mb =

@@ -87,8 +87,10 @@ impl TlsWatch {
         let (_, presented, cause) = match self.presented.take().filter(is_settled) {
             Some(known) => self.presented.insert(known),
             None => {
-                let (listen, port) =
-                    (postgres.context.config.listen.clone(), postgres.context.config.port);
+                let (listen, port) = (
+                    postgres.context.config.postgresql.listen_hosts.join(","),
+                    postgres.context.config.postgresql.port,
+                );
                 let asking =
                     move || presented(&listen, port).map(|it| (difference(&it, &path), it));
                 let answer = howdah_os::spawn_blocking(asking).await?;

@@ -31,7 +31,7 @@ const MIN_FREE_PERCENT: u64 = 5;
 const MUCH_LOST_WAL_BYTES: u64 = 256 << 20;
 
 pub(super) async fn check(postgres: &LocalPostgres) {
-    let (data, raft) = (postgres.data_dir(), postgres.context.config.raft_dir.clone());
+    let (data, raft) = (postgres.data_dir(), postgres.context.config.raft.data_dir.clone());
     let major = postgres.install().major;
     let find = move || {
         howdah_pgdata::data::modes::repair(&data);
@@ -88,7 +88,7 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
 
 /// Whether the replicated log would stop together with the WAL.
 pub(super) fn shares_volume_with_log(postgres: &LocalPostgres) -> bool {
-    device(&postgres.data_dir().join("pg_wal")) == device(&postgres.context.config.raft_dir)
+    device(&postgres.data_dir().join("pg_wal")) == device(&postgres.context.config.raft.data_dir)
 }
 
 fn device(path: &Path) -> Option<u64> {

@@ -252,9 +252,9 @@ impl Server {
 
     /// Reports to the guard that everything is stopped as requested.
     pub async fn report_shutdown(&self) {
-        let data_dir = &self.context.config.data_dir;
+        let data_dir = &self.context.config.postgresql.data_dir;
         if let Err(why) =
-            howdah_pgdata::data::stopped::record(data_dir, &self.context.config.raft_dir)
+            howdah_pgdata::data::stopped::record(data_dir, &self.context.config.raft.data_dir)
         {
             tracing::warn!(%why, "cannot record the orderly stop");
         }

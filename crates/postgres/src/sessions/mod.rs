@@ -73,7 +73,10 @@ impl Sessions {
     /// In the order of preference.
     fn accounts(&self) -> Vec<Account<'_>> {
         let (config, major) = (&self.context.config, self.context.install().major);
-        let roles = [(&config.superuser, true), (&config.replication.username, false)];
+        let roles = [
+            (&config.postgresql.authentication.superuser.username, true),
+            (&config.postgresql.authentication.replication.username, false),
+        ];
         let accounts = roles.into_iter().flat_map(|(user, is_superuser)| {
             DATABASES.map(|database| Account { user, database, is_superuser, major })
         });
@@ -112,7 +115,9 @@ impl Sessions {
         let mut refusal = None;
         for nth in (last > 0).then_some(last).into_iter().chain(0..accounts.len()) {
             let Some(account) = accounts.get(nth) else { continue };
-            match session::connect(&config.socket_dir, config.port, *account, limit).await {
+            match session::connect(&config.socket_dir(), config.postgresql.port, *account, limit)
+                .await
+            {
                 Ok(session) => {
                     // This must not undo `make_way`, if that was called during the login.
                     let _ = self.account.compare_exchange(
@@ -211,7 +216,10 @@ impl Sessions {
     }
 
     fn superuser(&self) -> Account<'_> {
-        let (user, major) = (&self.context.config.superuser, self.context.install().major);
+        let (user, major) = (
+            &self.context.config.postgresql.authentication.superuser.username,
+            self.context.install().major,
+        );
         Account { user, database: DATABASES[0], is_superuser: true, major }
     }
 
@@ -221,8 +229,13 @@ impl Sessions {
         limit: Duration,
     ) -> Result<Session, SessionError> {
         let (config, account) = (&self.context.config, self.superuser());
-        session::connect_to_database(&config.socket_dir, config.port, (account, database), limit)
-            .await
+        session::connect_to_database(
+            &config.socket_dir(),
+            config.postgresql.port,
+            (account, database),
+            limit,
+        )
+        .await
     }
 
     /// See [`session::connect_like_client`].
@@ -232,8 +245,13 @@ impl Sessions {
         limit: Duration,
     ) -> Result<Session, SessionError> {
         let (config, account) = (&self.context.config, self.superuser());
-        session::connect_like_client(&config.socket_dir, config.port, (account, database), limit)
-            .await
+        session::connect_like_client(
+            &config.socket_dir(),
+            config.postgresql.port,
+            (account, database),
+            limit,
+        )
+        .await
     }
 
     /// The session of the probes and the id of its process, if it works.
@@ -253,7 +271,7 @@ impl Sessions {
 
     /// Checks that the postmaster accepts a connection and starts a process for it.
     pub(crate) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
-        let port = self.context.config.port;
-        session::accepts_connections(&self.context.config.socket_dir, port, limit).await
+        let port = self.context.config.postgresql.port;
+        session::accepts_connections(&self.context.config.socket_dir(), port, limit).await
     }
 }

@@ -59,9 +59,15 @@ impl Sessions {
         limit: Duration,
     ) -> Option<Session> {
         self.needs_spare.store(true, Ordering::Relaxed);
-        let (config, spare) = (&self.context.config, self.spare_database()?);
-        let opened =
-            session::connect_to_database(&config.socket_dir, config.port, (account, &spare), limit);
+        let config = &self.context.config;
+        let socket_dir = config.socket_dir();
+        let spare = self.spare_database()?;
+        let opened = session::connect_to_database(
+            &socket_dir,
+            config.postgresql.port,
+            (account, &spare),
+            limit,
+        );
         let session = opened.await.ok()?;
         if let Err(why) = self.keep_way_in(&session).await {
             tracing::debug!(%why, "cannot open the agent's database again");

@@ -199,7 +199,10 @@ impl Slots {
             return Ok(());
         };
         let Some(leader) = state.held() else { return Ok(()) };
-        let source = self.roles.source(&leader.holder, &self.context.config.rewind.username)?;
+        let source = self.roles.source(
+            &leader.holder,
+            &self.context.config.postgresql.authentication.rewind.username,
+        )?;
         let leader = rewind::connect(&source, &self.roles.passwords()?.1, LIMIT).await?;
         let sql = "SELECT pg_read_binary_file('pg_replslot/' || slot_name || '/state') FROM pg_replication_slots
             WHERE slot_name = $1 AND restart_lsn >= $2::text::pg_lsn AND confirmed_flush_lsn <= $3::text::pg_lsn";

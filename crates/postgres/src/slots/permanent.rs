@@ -152,11 +152,13 @@ impl Slots {
     async fn set_failover(&self, session: &Session, name: &str) -> Result<(), RequestError> {
         let config = &self.context.config;
         let (dir, user) = (
-            conninfo_value(&config.socket_dir.to_string_lossy()),
-            conninfo_value(&config.superuser),
+            conninfo_value(&config.socket_dir().to_string_lossy()),
+            conninfo_value(&config.postgresql.authentication.superuser.username),
         );
-        let target =
-            format!("host={dir} port={} user={user} dbname={}", config.port, session.database);
+        let target = format!(
+            "host={dir} port={} user={user} dbname={}",
+            config.postgresql.port, session.database
+        );
         let psql = self
             .context
             .install()

@@ -35,9 +35,16 @@ pub async fn copy(postgres: &LocalPostgres, from: &MemberName) -> Result<Answer,
         postgres.context.programs.choose(found.major).map_err(other_version)?;
     }
     let server = upstream.as_ref().ok().map(|(server, _)| server);
-    let of_source = config.hooks.source_methods.iter().filter(|_| leads || source.hosts.is_empty());
-    let methods: Vec<_> =
-        config.hooks.replica_methods.iter().filter(|_| !leads).chain(of_source).collect();
+    let of_source =
+        config.postgresql.hooks.source_methods.iter().filter(|_| leads || source.hosts.is_empty());
+    let methods: Vec<_> = config
+        .postgresql
+        .hooks
+        .replica_methods
+        .iter()
+        .filter(|_| !leads)
+        .chain(of_source)
+        .collect();
     let system = upstream.as_ref().ok().map(|(_, found)| found.system_identifier);
     if restore::with_methods(postgres, &methods, (server, system), set_configuration_aside).await? {
         return Ok(Answer::Restored);
@@ -67,7 +74,9 @@ async fn of_member(
     postgres: &LocalPostgres,
     name: &MemberName,
 ) -> Result<(Source, SourceServer), RequestError> {
-    let server = postgres.roles.source(name, &postgres.context.config.replication.username)?;
+    let server = postgres
+        .roles
+        .source(name, &postgres.context.config.postgresql.authentication.replication.username)?;
     let found = hosts::identify(postgres.install(), &server).await;
     Ok((
         server,

@@ -73,10 +73,10 @@ pub(super) fn connection(
         host: host.host.clone(),
         last_address: None,
         port: host.port,
-        user: config.replication.username.clone(),
+        user: config.postgresql.authentication.replication.username.clone(),
         passfile: Some(postgres.roles.passfile()?),
         tls: None,
-        options: config.connection_options.clone(),
+        options: config.postgresql.authentication.connection_options.clone(),
     })
 }
 

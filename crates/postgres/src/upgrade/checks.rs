@@ -223,15 +223,17 @@ fn parameters(
     postgres: &LocalPostgres,
     to: u32,
 ) -> Result<BTreeMap<String, (String, String)>, RequestError> {
-    let (data_dir, config, mut all) =
-        (postgres.data_dir(), postgres.context.current_config(), BTreeMap::new());
+    let data_dir = postgres.data_dir();
+    let mut all = BTreeMap::new();
     let mut add = |values: BTreeMap<String, String>, remedy: &dyn Fn(&str) -> String| {
         all.extend(values.into_iter().map(|(name, value)| (name.clone(), (value, remedy(&name)))));
     };
-    // One that neither version has is left out, as it is now.
+    // Skip parameters that neither version knows. The running server omits them, too.
     let applying = |mut values: BTreeMap<String, String>| {
         values.retain(|name, _| {
-            [postgres.install().major, to].into_iter().any(|it| (config.has_parameter)(it, name))
+            [postgres.install().major, to]
+                .into_iter()
+                .any(|major| howdah_config::has_parameter(major, name))
         });
         values
     };
@@ -240,7 +242,7 @@ fn parameters(
     add(applying(postgres.state().settings.parameters.clone()), &|name| {
         format!("run `howdah edit-config -p {name}=null`")
     });
-    add(applying(config.parameters.clone()), &|name| {
+    add(applying(postgres.context.member_parameters()), &|name| {
         format!("remove postgresql.parameters.{name}, and run `howdah reload`")
     });
     add(values_in(&data_dir.join("postgresql.auto.conf"))?, &|name| {

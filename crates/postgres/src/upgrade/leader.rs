@@ -34,7 +34,7 @@ pub(super) async fn workshop(
         source: survey::source(postgres).await?,
         from: postgres.install().clone(),
         to: postgres.context.programs.find(to).map_err(failed)?.clone(),
-        socket_dir: postgres.context.config.socket_dir.clone(),
+        socket_dir: postgres.context.config.socket_dir(),
         port,
     };
     workshop::unusable_path(&postgres.data_dir())?.map_or(Ok(()), |why| Err(failed(why)))?;

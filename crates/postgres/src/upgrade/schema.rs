@@ -26,12 +26,16 @@ const COLLATIONS: &str =
 /// Lets `pg_dump` or `pg_dumpall` read the running server, and write to `file`.
 pub(super) fn dump(postgres: &LocalPostgres, shop: &Workshop, program: Tool, file: &Path) -> Tool {
     let config = &postgres.context.config;
-    shop.connecting(program, (config.port, &config.superuser), shop.from.major)
-        .path_arg("--file", file)
-        .arg(format!("--lock-wait-timeout={}", LOCK_LIMIT.as_millis()))
-        .arg("--no-tablespaces")
-        .arg("--no-subscriptions")
-        .arg("--no-sync")
+    shop.connecting(
+        program,
+        (config.postgresql.port, &config.postgresql.authentication.superuser.username),
+        shop.from.major,
+    )
+    .path_arg("--file", file)
+    .arg(format!("--lock-wait-timeout={}", LOCK_LIMIT.as_millis()))
+    .arg("--no-tablespaces")
+    .arg("--no-subscriptions")
+    .arg("--no-sync")
 }
 
 /// Returns warnings. With `is_required`, no database is skipped.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 
 use howdah_core::cluster::upgrade::Upgrades;
+use howdah_pgdata::data::layout::entries;
 
 use super::*;
 use crate::upgrade_files::{Work, bundle, create_dir, file_name, inventory, skeleton, workshop};
