@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use howdah_config::Config;
-use howdah_config::backup::Store;
+use howdah_config::sections::backup::Store;
 use howdah_pgdata::data::mounts::{self, Storage};
 use howdah_pgdata::data::{adopt, modes};
 use howdah_pgdata::install::data_major;

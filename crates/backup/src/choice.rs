@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use futures::future::join_all;
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::Target;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{Lsn, Timeline};

@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use howdah_config::Config;
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::BackupConflict;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
 use howdah_core::{Position, Timeline};

@@ -6,7 +6,10 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::cluster::edit::merged;
-use crate::{Config, ConfigError, Sources, keys};
+use crate::schema::error::ConfigError;
+use crate::schema::keys;
+use crate::sections::Config;
+use crate::sources::Sources;
 
 /// The keys and sections that describe one machine, or that only a new cluster reads.
 const OF_MACHINE: [&str; 24] = [

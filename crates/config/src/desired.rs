@@ -6,8 +6,8 @@ use std::path::Path;
 use howdah_core::provision::{ATTRIBUTES, Database, Objects, Password, Role};
 use serde_json::{Map, Value, json};
 
-use crate::reader::{boolean, nearest};
-use crate::value::joined;
+use crate::schema::reader::{boolean, nearest};
+use crate::schema::value::joined;
 
 /// PostgreSQL truncates longer names.
 const MAX_NAME_BYTES: usize = 63;

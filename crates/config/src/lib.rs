@@ -1,244 +1,52 @@
 //! The configuration of a member: YAML with Patroni's names. Every key is checked.
 //!
-//! [`source`] merges the files into one tree, and `env` adds the environment variables. The readers of the sections
-//! convert the tree with the schema in [`keys`], and report all errors at once, each with its position. `check` and
-//! `network` check this machine, and change nothing.
+//! `sources` merges the files and the environment variables into one tree. The readers in `sections` convert the tree with
+//! the keys in [`schema`], and report all errors at once, each with its position. `check` checks this machine, and changes
+//! nothing.
 //!
 //! A [`Config`] is always valid: it has passed the checks of the readers, including those of its timers
 //! ([`Timings::for_profile`]), and it names certificates unless it contains `insecure: true`. The cluster-wide values
 //! in `bootstrap.dcs` are only used for a new cluster; afterwards, those in the replicated log apply ([`cluster`]).
 
-mod addresses;
-pub mod backup;
-mod bootstrap;
 mod check;
 pub mod cluster;
 pub mod common;
-pub mod conf_syntax;
 pub mod desired;
-mod env;
-mod error;
 mod explain;
-mod hba;
-mod hooks;
-mod image;
-pub mod import;
-pub mod keys;
-mod log;
-mod monitoring;
-mod network;
-mod options;
-mod parameters;
-mod password;
-mod paths;
-mod pgbouncer;
-mod postgresql;
-mod proxy;
-mod reader;
-mod rest;
-mod secret;
-mod sections;
+pub mod patroni;
+pub mod schema;
+pub mod sections;
 mod separate_proxy;
-mod shared;
-mod slots;
-mod source;
-pub mod standby_cluster;
-mod tags;
-mod takeover;
-pub mod time;
-mod tls;
-mod translate;
-mod units;
-mod value;
-mod vip;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use howdah_core::options::vip::Vip;
-use howdah_core::{MemberName, Profile, Settings, Timings};
-use howdah_pgdata::create::initdb::FirstContents;
+use howdah_core::Timings;
 use howdah_pgdata::data::SideFile;
-use howdah_pgdata::hooks::Hooks;
-use howdah_pki::{
-    Access, CaError, CertificateRequest, Container, Identity, Paths, Renewal, TlsStore,
-    TlsStoreError,
-};
+use howdah_pki::{Access, CaError, CertificateRequest, Identity, Renewal, TlsStore, TlsStoreError};
 
-pub use addresses::{HostList, is_host};
-pub use error::{ConfigError, Finding, Warning};
-pub use explain::{Explanation, Layer, Values};
-pub use image::secrets::create_secrets;
-pub use log::{LogConfig, LogFiles};
-pub use monitoring::{Webhook, WebhookFormat};
-pub use parameters::has_parameter;
-pub use pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
-pub use proxy::ProxyConfig;
-pub use rest::{Allowed, Allowlist, Anonymous, BasicAuth, PATRONI_VERSION, RestConfig};
-pub use secret::{Secret, is_public_parameter, shown_change};
+pub use explain::{Explanation, Layer};
+pub use schema::addresses::{HostList, HostPort, is_host};
+pub use schema::error::{ConfigError, Finding, Warning};
+pub use schema::parameters::has_parameter;
+pub use schema::secret::{Secret, is_public_parameter, shown_change};
+pub use schema::units::duration as parse_duration;
+pub use schema::value::Place;
+pub use schema::values::Values;
+pub use sections::bootstrap::BootstrapConfig;
+pub use sections::log::{LogConfig, LogFiles};
+pub use sections::monitoring::{Webhook, WebhookFormat};
+pub use sections::pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
+pub use sections::postgresql::{Authentication, PostgresqlConfig, Role};
+pub use sections::proxy::ProxyConfig;
+pub use sections::rest::{Allowed, Allowlist, Anonymous, BasicAuth, PATRONI_VERSION, RestConfig};
+pub use sections::tags::{KNOWN_TAGS, Tags};
+pub use sections::{Config, RaftConfig};
 pub use separate_proxy::SeparateProxyConfig;
-use source::Replacement;
-pub use source::{SourceFile, Sources, default_path};
-pub use tags::{KNOWN_TAGS, Tags};
-pub use units::duration as parse_duration;
-pub use value::Place;
-
-/// The default path of the configuration.
-pub const DEFAULT_PATH: &str = "/etc/howdah/howdah.yml";
-
-/// The configuration of a member.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The file or directory, as specified by the user.
-    pub file: PathBuf,
-    /// The files that were read.
-    pub files: Vec<PathBuf>,
-    pub scope: String,
-    pub name: MemberName,
-    /// The files of the secrets that [`create_secrets`] has yet to generate. Until then, these have random values.
-    pub missing_secrets: Vec<PathBuf>,
-    /// The member has no PostgreSQL. Of `postgresql`, only `data_dir` is used, for the files beside it.
-    pub is_witness: bool,
-    /// As the leader, this member labels the pods in Kubernetes.
-    pub labels_pods: bool,
-    /// The file for `howdah apply` that the leader keeps in force.
-    pub apply_file: Option<PathBuf>,
-    /// The timers of Raft, and the default `ttl` of a new cluster.
-    pub profile: Profile,
-    pub log: LogConfig,
-    pub raft: RaftConfig,
-    pub restapi: RestConfig,
-    pub proxy: ProxyConfig,
-    /// PgBouncers that this member pauses during a switchover.
-    pub pgbouncer: PgbouncerConfig,
-    /// The files with the certificates. `None` is possible only with `insecure`.
-    pub tls: Option<Paths>,
-    /// The file with the key of a CA in `tls.ca`. With this key, the member renews its certificate itself.
-    pub ca_key: Option<PathBuf>,
-    /// Further hosts for a certificate that is derived from `raft.password`.
-    pub extra_hosts: Vec<String>,
-    /// The virtual address, which only the primary's machine has.
-    pub vip: Option<Vip>,
-    pub postgresql: PostgresqlConfig,
-    pub backup: Option<backup::BackupConfig>,
-    pub webhook: Option<Webhook>,
-    pub drills: Vec<(howdah_core::cluster::journal::DrillKind, backup::Schedule)>,
-    pub bootstrap: BootstrapConfig,
-    pub tags: Tags,
-    /// If root has started howdah, the agent and PostgreSQL run as this OS user.
-    pub user: String,
-    /// REST needs no authentication, and neither does gRPC if `tls` is `None`.
-    pub insecure: bool,
-    /// Time limit for an orderly stop of PostgreSQL, except in a switchover.
-    pub stop_timeout: Duration,
-    /// When Howdah stops on the leader, it can begin a switchover only within this time. The guard's time limit for an
-    /// orderly stop includes it.
-    pub handover_timeout: Duration,
-    pub container: Container,
-    pub values: Values,
-}
-
-#[derive(Clone, Debug)]
-pub struct RaftConfig {
-    pub data_dir: PathBuf,
-    /// HOST:PORT at which the other members reach this member.
-    pub self_addr: String,
-    pub bind_addr: SocketAddr,
-    /// HOST:PORT of the other members, in the order of the configuration.
-    pub partner_addrs: Vec<String>,
-    /// The secret from which the members derive their CA; `None` if `tls` names the certificates.
-    pub password: Option<Secret>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HostPort {
-    /// A name or an address. An IPv6 address has no brackets.
-    pub host: String,
-    pub port: u16,
-}
-
-impl HostPort {
-    /// Parses HOST:PORT. An IPv6 address must be in brackets.
-    pub fn parse(text: &str) -> Option<Self> {
-        addresses::host_port(text)
-    }
-}
-
-impl std::fmt::Display for HostPort {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}", addresses::bracketed(&self.host), self.port)
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct PostgresqlConfig {
-    /// The hosts in `listen_addresses`; `*` means all.
-    pub listen_hosts: Vec<String>,
-    pub port: u16,
-    /// The address at which clients and the other members connect.
-    pub connect_address: HostPort,
-    pub data_dir: PathBuf,
-    /// The directory of `postgres`, `initdb` and the other programs.
-    pub bin_dir: PathBuf,
-    /// Where those of other versions are. The version of the data can change while the member runs.
-    pub programs: howdah_pgdata::install::Search,
-    pub authentication: Authentication,
-    /// Parameters of this member. The names are in lower case.
-    pub parameters: BTreeMap<String, String>,
-    /// Lines for this member's HBA file, in the format of pg_hba.conf.
-    pub pg_hba: Vec<String>,
-    /// Lines for this member's ident file, in the format of pg_ident.conf.
-    pub pg_ident: Vec<String>,
-    /// The directory from which the configuration of existing data is taken over.
-    pub config_dir: Option<PathBuf>,
-    /// The directory from which existing data is moved to `data_dir`.
-    pub adopt_from: Option<PathBuf>,
-    /// PostgreSQL also has a socket where psql looks for it.
-    pub has_system_socket: bool,
-    /// Further arguments for pg_basebackup, for example `--max-rate=100M`.
-    pub basebackup: Vec<String>,
-    /// Where new data gets its `pg_wal`, if not in the data directory.
-    pub wal_dir: Option<PathBuf>,
-    pub hooks: Hooks,
-}
-
-/// PostgreSQL roles that howdah uses.
-#[derive(Clone, Debug, Default)]
-pub struct Authentication {
-    /// The superuser, which logs in through the local socket.
-    pub superuser: Role,
-    /// For streaming and base backups.
-    pub replication: Role,
-    /// For pg_rewind.
-    pub rewind: Role,
-    /// For programs that monitor PostgreSQL.
-    pub monitoring: Option<Role>,
-    /// libpq's options for connections to other members, such as `sslmode`, if Howdah's certificates are not used.
-    pub connection_options: Vec<(&'static str, String)>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Role {
-    pub username: String,
-    pub password: Option<Secret>,
-}
-
-/// Settings for a new cluster.
-#[derive(Clone, Debug)]
-pub struct BootstrapConfig {
-    pub settings: Settings,
-    /// Arguments for initdb, for example `--encoding=UTF8`.
-    pub initdb: Vec<String>,
-    pub first_contents: FirstContents,
-    /// The HBA lines in `settings` are from `bootstrap.dcs`, so they also apply to existing data.
-    pub has_dcs_hba: bool,
-    /// The section `bootstrap.dcs` exists. A member that joins a cluster does not need it.
-    pub has_dcs: bool,
-    /// The keys of `bootstrap.dcs` that the configuration sets.
-    pub dcs_keys: BTreeSet<String>,
-}
+use sources::Replacement;
+pub use sources::image::secrets::create_secrets;
+pub use sources::{DEFAULT_PATH, SourceFile, Sources, default_path};
 
 impl Config {
     /// The problem if `raft.password` can be guessed, unless `insecure` is set. Such a password founds no cluster.
@@ -284,7 +92,7 @@ impl Config {
 
     /// Like [`Config::from_sources`], but also returns the merged tree, in which [`Config::explain`] finds the position
     /// of a value.
-    fn read(sources: &Sources) -> Result<(Config, Vec<Warning>, value::Node), ConfigError> {
+    fn read(sources: &Sources) -> Result<(Config, Vec<Warning>, schema::value::Node), ConfigError> {
         let read_with = |server_parameters, dynamic: Option<&Replacement>| {
             let mut report = sources.report();
             report.server_parameters = server_parameters;
@@ -296,7 +104,7 @@ impl Config {
         // Only now is it known where the data and the server are.
         // A file that was written or converted for Howdah keeps its own cluster-wide settings.
         let is_outdated =
-            report.origin.get() == reader::Origin::Patroni || !config.bootstrap.has_dcs;
+            report.origin.get() == schema::reader::Origin::Patroni || !config.bootstrap.has_dcs;
         let dynamic = is_outdated.then(|| sources.settings_of_patroni(&config.postgresql.data_dir));
         let mut dynamic = dynamic.transpose()?.flatten().map(Replacement::OfPatroni);
         if dynamic.is_some() {
@@ -304,7 +112,7 @@ impl Config {
         } else if sources.ask_postgres && !config.bootstrap.has_dcs {
             // A mistake in that file must not stop a member whose cluster has its settings already.
             let is_new = sections::is_new_member(&config);
-            let settings = source::settings_to_apply(config.apply_file.as_deref());
+            let settings = sources::settings_to_apply(config.apply_file.as_deref());
             let settings = settings.or_else(|why| if is_new { Err(why) } else { Ok(None) })?;
             if let Some(settings) = settings.map(Replacement::OfFile) {
                 let tried = read_with(None, Some(&settings))?;

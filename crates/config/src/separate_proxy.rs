@@ -3,15 +3,20 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
 use howdah_pki::{Container, Paths};
 
-use crate::reader::Section;
-use crate::value::Node;
-use crate::{
-    ConfigError, HostPort, LogConfig, PgbouncerConfig, ProxyConfig, Secret, Sources, Warning,
-    hooks, log, password, pgbouncer, proxy, rest, sections, shared, tls,
-};
-use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
+use crate::schema::addresses::HostPort;
+use crate::schema::error::{ConfigError, Warning};
+use crate::schema::password;
+use crate::schema::reader::Section;
+use crate::schema::secret::Secret;
+use crate::schema::value::Node;
+use crate::sections::log::{self, LogConfig};
+use crate::sections::pgbouncer::{self, PgbouncerConfig};
+use crate::sections::proxy::{self, ProxyConfig};
+use crate::sections::{self, hooks, rest, tls};
+use crate::sources::{Sources, shared};
 
 #[derive(Clone, Debug)]
 pub struct SeparateProxyConfig {

@@ -1,7 +1,8 @@
 //! Compares the readers of the sections with the schema.
 
 use super::*;
-use crate::keys::{KEYS, Unset};
+use crate::schema::keys::{KEYS, Unset};
+use crate::schema::{keys, reader};
 
 /// A document with every section, so that all readers run.
 const ALL_SECTIONS: &str = "
@@ -68,7 +69,7 @@ fn a_written_default_changes_nothing() {
         assert_eq!(format!("{config:?}"), format!("{plain:?}"), "{}", key.path);
         assert_eq!(config.values.0, plain.values.0, "{}", key.path);
     }
-    assert_eq!(plain.bootstrap.settings, Settings::default());
+    assert_eq!(plain.bootstrap.settings, howdah_core::Settings::default());
 }
 
 #[test]

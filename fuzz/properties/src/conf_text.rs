@@ -20,10 +20,13 @@ pub fn conf_text(bytes: &[u8]) -> bool {
         quote("a setting", &text).inspect(|quoted| assert_eq!(unquoted(quoted), text)).is_ok();
     assert_eq!(quoted, !text.contains(['\n', '\r', '\0']));
     if let Ok(written) = quote("a setting", &text) {
-        assert_eq!(howdah_config::conf_syntax::value(&written), text);
+        assert_eq!(howdah_config::schema::conf_syntax::value(&written), text);
     }
     // What operators paste must cause no panic.
-    drop((howdah_config::conf_syntax::parameters(&text), howdah_config::time::parse(&text)));
+    drop((
+        howdah_config::schema::conf_syntax::parameters(&text),
+        howdah_config::schema::time::parse(&text),
+    ));
     check_connection_string(&text);
     check_configuration_files(&text);
     let first = text.lines().next().unwrap_or_default();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use howdah_config::desired::Desired;
-use howdah_config::keys::{KEYS, is_secret};
+use howdah_config::schema::keys::{KEYS, is_secret};
 use howdah_config::{Config, ConfigError, Explanation, Finding, Layer, Place, SourceFile, Sources};
 
 use crate::parts;

@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use howdah_config::keys::KEYS;
+use howdah_config::schema::keys::KEYS;
 use howdah_config::{Config, ConfigError, Layer, Place, SourceFile, Sources};
 
 use crate::config::check_error;
@@ -113,7 +113,7 @@ fn check_variable_sets_key(sources: &Sources, name: &str) {
     }
     let key = KEYS.iter().find(|key| {
         let long = format!("HOWDAH_{}", key.path.replace('.', "_").to_ascii_uppercase());
-        let short = howdah_config::keys::variable(key.path);
+        let short = howdah_config::schema::keys::variable(key.path);
         name == long || name == short
     });
     let Some(key) = key else {

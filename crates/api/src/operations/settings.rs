@@ -225,7 +225,7 @@ fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, 
 
 /// A file with all settings stays valid across the promotion: it neither causes one, nor tries to undo it.
 fn keep_source(document: &mut serde_json::Map<String, Value>, state: &ClusterState) {
-    const KEY: &str = howdah_config::standby_cluster::KEY;
+    const KEY: &str = howdah_config::sections::standby_cluster::KEY;
     let was_promoted =
         state.settings_history.versions.iter().any(|it| it.settings.standby_cluster.is_some());
     if state.is_standby_cluster() {

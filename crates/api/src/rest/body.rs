@@ -81,7 +81,7 @@ impl Fields {
     /// Reads a time with its offset from UTC.
     pub fn time(&mut self, name: &str) -> Result<Option<WallTime>, Answer> {
         let Some(text) = self.text(name)? else { return Ok(None) };
-        let Ok(time) = howdah_config::time::parse(&text) else {
+        let Ok(time) = howdah_config::schema::time::parse(&text) else {
             let remedy = "write a time with its zone, such as 2030-05-01T02:00+02:00";
             return Err(Answer::field(name, &format!("{text} is not a time"), remedy));
         };

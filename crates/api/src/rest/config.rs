@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use howdah_config::standby_cluster::KEY as SOURCE;
+use howdah_config::sections::standby_cluster::KEY as SOURCE;
 use howdah_config::{Finding, cluster};
 use howdah_core::Rejection;
 use howdah_core::cluster::operation::OperationError;

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use howdah_config::Secret;
-use howdah_config::backup::{BackupConfig, S3Key, Store};
+use howdah_config::sections::backup::{BackupConfig, S3Key, Store};
 use howdah_pgdata::data::SideFile;
 use howdah_pki::Paths;
 

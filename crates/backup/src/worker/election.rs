@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::Archive;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::election::fetch::Fetch;

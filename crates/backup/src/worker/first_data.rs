@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use howdah_config::backup::{BackupConfig, FirstData};
+use howdah_config::sections::backup::{BackupConfig, FirstData};
 use howdah_core::Timeline;
 use howdah_node::clock;
 use howdah_pgdata::create::initdb::NEW_DATA;

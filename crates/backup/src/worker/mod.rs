@@ -28,7 +28,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use howdah_config::Config;
-use howdah_config::backup::{BackupConfig, Calendar};
+use howdah_config::sections::backup::{BackupConfig, Calendar};
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{Archive, BackupCommand, Run};
@@ -44,8 +44,7 @@ use tokio::time::Instant;
 use crate::pgbackrest::{PgBackRest, own_fetch_command};
 use crate::progress::Meter;
 use crate::recovery::Site;
-use crate::scripts;
-use crate::{BackupError, Result};
+use crate::{BackupError, Result, scripts};
 pub use heartbeat::flush;
 pub use scheduler::{choose_runner, why_standby_cannot_back_up};
 

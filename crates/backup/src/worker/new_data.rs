@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::Archive;
 use howdah_core::cluster::backup::catalog::Backup;
 use howdah_core::cluster::backup::wal::WalPath;

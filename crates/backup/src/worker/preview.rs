@@ -1,6 +1,6 @@
 //! What a restore of the whole cluster would do.
 
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::{Archive, BackupConflict, RestorePlan, Target};
 use howdah_core::level::V0_5_0;
 use howdah_core::status::BackupFacts;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::schedule::ATTEMPTS;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::{BACKUP, BackupProblem, Done, Ended, Task};

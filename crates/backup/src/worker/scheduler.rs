@@ -1,6 +1,6 @@
 //! The leader begins the scheduled tasks, and ends those whose runner has disappeared.
 
-use howdah_config::backup::{BackupConfig, Schedule};
+use howdah_config::sections::backup::{BackupConfig, Schedule};
 use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::backup::schedule::{self, Slots, Standby};
 use howdah_core::cluster::backup::{BackupCommand, Run, Task};

@@ -1,6 +1,6 @@
 //! Opens the stores of this member's configuration.
 
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_config::{Config, HostPort, Secret};
 use howdah_core::cluster::backup::Archive;
 use howdah_core::cluster::backup::stores::StoreName;

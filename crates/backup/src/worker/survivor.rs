@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::status::Detector;

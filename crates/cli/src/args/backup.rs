@@ -92,7 +92,7 @@ pub struct RestoreArgs {
 }
 
 pub(super) fn time(text: &str) -> Result<Timestamp, String> {
-    let time = howdah_config::time::parse(text).map_err(|why| why.to_string())?;
+    let time = howdah_config::schema::time::parse(text).map_err(|why| why.to_string())?;
     (time >= Timestamp::UNIX_EPOCH)
         .then_some(time)
         .ok_or_else(|| "write a time after 1970".to_owned())

@@ -46,14 +46,16 @@ impl std::str::FromStr for When {
         if text == "now" {
             return Ok(Self(None));
         }
-        let time = match (howdah_config::time::parse(text), text.parse::<jiff::civil::DateTime>()) {
-            (Ok(time), _) => time,
-            // A time that a change of the clocks skips or repeats is refused.
-            (Err(_), Ok(local)) => jiff::tz::TimeZone::try_system()
-                .and_then(|zone| zone.to_ambiguous_timestamp(local).unambiguous())
-                .map_err(|why| format!("{why}; an example is 2030-05-01T02:00+02:00"))?,
-            (Err(why), Err(_)) => return Err(why.to_string()),
-        };
+        let time =
+            match (howdah_config::schema::time::parse(text), text.parse::<jiff::civil::DateTime>())
+            {
+                (Ok(time), _) => time,
+                // A time that a change of the clocks skips or repeats is refused.
+                (Err(_), Ok(local)) => jiff::tz::TimeZone::try_system()
+                    .and_then(|zone| zone.to_ambiguous_timestamp(local).unambiguous())
+                    .map_err(|why| format!("{why}; an example is 2030-05-01T02:00+02:00"))?,
+                (Err(why), Err(_)) => return Err(why.to_string()),
+            };
         Ok(Self(Some(time.as_millisecond().try_into().unwrap_or(0))))
     }
 }

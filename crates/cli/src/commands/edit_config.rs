@@ -6,7 +6,7 @@ use std::io::Read;
 use std::path::Path;
 
 use howdah_config::cluster::{from_yaml, patch_for};
-use howdah_config::conf_syntax;
+use howdah_config::schema::conf_syntax;
 use howdah_rpc::control::{EditConfigRequest, EditConfigResponse};
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! `howdah import`: converts a configuration of Patroni.
 
-use howdah_config::import::import;
+use howdah_config::patroni::import;
 use howdah_config::{ConfigError, Sources};
 
 use crate::args::ImportArgs;

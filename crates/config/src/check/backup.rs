@@ -6,8 +6,8 @@ use howdah_pgdata::tool::Tool;
 use nix::unistd::User;
 
 use super::Checker;
-use crate::Finding;
-use crate::backup::{BackupConfig, Store};
+use crate::schema::error::Finding;
+use crate::sections::backup::{BackupConfig, Store};
 
 /// Earlier versions can neither verify IP addresses in certificates nor use a directory on another member.
 const MIN_VERSION: (u32, u32) = (2, 55);

@@ -5,8 +5,9 @@ use howdah_pki::{Access, TlsStore, TlsStoreError, check};
 use nix::unistd::User;
 
 use super::Checker;
-use crate::reader::one_line;
-use crate::{Config, Finding};
+use crate::schema::error::Finding;
+use crate::schema::reader::one_line;
+use crate::sections::Config;
 
 /// Returns the faults for which other members or PostgreSQL reject certificates that this member has loaded.
 pub(super) fn rejected_by_others(config: &Config, store: &TlsStore) -> Vec<Finding> {

@@ -12,9 +12,11 @@ use nix::unistd::User;
 
 use super::Checker;
 use super::certificates::with_remedy;
-use crate::reader::one_line;
-use crate::secret::shown_parameter;
-use crate::{Finding, hba, parameters};
+use crate::schema::error::Finding;
+use crate::schema::parameters;
+use crate::schema::reader::one_line;
+use crate::schema::secret::shown_parameter;
+use crate::sections::hba;
 
 /// Parameters that name files for TLS, and their defaults.
 const TLS_FILES: [(&str, &str); 5] = [

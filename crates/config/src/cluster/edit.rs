@@ -8,12 +8,13 @@ use howdah_core::Settings;
 use serde_json::{Map, Value as Json, json};
 
 use super::{changes, document};
-use crate::reader::{Origin, Report, Section};
-use crate::secret::{NOT_SHOWN, shown_parameter, without_secrets};
-use crate::value::{Entry, Node, Place, Value};
-use crate::{
-    Config, ConfigError, Finding, SourceFile, bootstrap, parameters, standby_cluster, translate,
-};
+use crate::schema::error::{ConfigError, Finding};
+use crate::schema::parameters;
+use crate::schema::reader::{Origin, Report, Section};
+use crate::schema::secret::{NOT_SHOWN, shown_parameter, without_secrets};
+use crate::schema::value::{Entry, Node, Place, Value};
+use crate::sections::{Config, bootstrap, standby_cluster};
+use crate::sources::{SourceFile, translate};
 
 pub(super) const PREFIX: &str = "bootstrap.dcs.";
 pub(super) const PARAMETERS: &str = "postgresql.parameters.";
@@ -124,7 +125,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
         check_wal_level(&settings, current, &report);
     }
     check_source(&settings, current, config, &report);
-    let of_archive = crate::backup::PARAMETERS
+    let of_archive = crate::sections::backup::PARAMETERS
         .into_iter()
         .filter(|_| config.is_some_and(|it| it.backup.is_some()));
     for name in of_archive.filter(|name| settings.parameters.contains_key(*name)) {
@@ -306,7 +307,7 @@ pub fn from_yaml(name: &Path, text: &str) -> Result<Json, ConfigError> {
         report.error(&place, &key, "duplicate key", "remove one of them");
     }
     for (place, what) in file.dropped_text() {
-        report.error(&place, "", what, crate::value::QUOTE_IT);
+        report.error(&place, "", what, crate::schema::value::QUOTE_IT);
     }
     match report.into_findings() {
         (findings, _) if findings.is_empty() => Ok(json(&root)),

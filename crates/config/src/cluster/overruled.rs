@@ -6,9 +6,9 @@ use howdah_pgdata::conf::settings::{PgSettings, overruled, replaces_tls};
 use howdah_pgdata::versions::OLDEST;
 
 use super::edit::{PARAMETERS, PREFIX};
-use crate::Config;
-use crate::reader::Report;
-use crate::value::Place;
+use crate::schema::reader::Report;
+use crate::schema::value::Place;
+use crate::sections::Config;
 
 /// The reader of the parameters warns of these itself.
 const WARNED: [&str; 3] = ["max_replication_slots", "max_wal_senders", "ssl_sni"];

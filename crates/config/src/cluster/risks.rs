@@ -7,8 +7,9 @@ impl Change {
     pub fn risk(&self) -> Option<String> {
         let (key, old, new) = (self.key.as_str(), self.old.as_deref(), self.new.as_deref());
         let number = |value: Option<&str>| value?.parse::<f64>().ok();
-        let is_off =
-            |value: Option<&str>| value.is_some_and(|it| crate::reader::boolean(it) == Some(false));
+        let is_off = |value: Option<&str>| {
+            value.is_some_and(|it| crate::schema::reader::boolean(it) == Some(false))
+        };
         let stops = new.is_none_or(|it| it.is_empty() || it == "never") || is_off(new);
         let trusts = |lines: Option<&str>| {
             let lines = lines.unwrap_or_default().lines().filter(|line| line.starts_with("host"));

@@ -4,8 +4,8 @@ use howdah_core::Settings;
 use serde_json::{Value, json};
 
 use super::{Edit, INITIAL_HBA, document, edit, patch_for};
-use crate::Config;
-use crate::value::joined;
+use crate::schema::value::joined;
+use crate::sections::Config;
 
 const HBA: &str = "postgresql.pg_hba";
 

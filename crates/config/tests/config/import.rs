@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use howdah_config::import::import;
+use howdah_config::patroni::import;
 use howdah_config::{Config, Sources};
 
 use super::add_file;

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
-use howdah_config::keys::patroni::{Advice, RENAMED, WITHOUT_EFFECT};
-use howdah_config::keys::{KEYS, Key, variable};
+use howdah_config::schema::keys::patroni::{Advice, RENAMED, WITHOUT_EFFECT};
+use howdah_config::schema::keys::{KEYS, Key, variable};
 
-const BEGIN: &str = "<!-- keys: generated from crates/config/src/keys/ -->\n";
+const BEGIN: &str = "<!-- keys: generated from crates/config/src/schema/keys/ -->\n";
 const END: &str = "<!-- end of keys -->\n";
 
 fn tables() -> String {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use howdah_config::keys::{KEYS, variable};
+use howdah_config::schema::keys::{KEYS, variable};
 use howdah_config::{Config, ConfigError, Finding, Place};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;

@@ -2,7 +2,7 @@
 
 use howdah_backup::worker::store;
 use howdah_backup::worker::survivor::Archived;
-use howdah_config::backup::BackupConfig;
+use howdah_config::sections::backup::BackupConfig;
 use howdah_consensus::Survey;
 use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::peer::PeerData;

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use howdah_config::{Config, Explanation, Layer, Place, Sources, keys};
+use howdah_config::schema::keys;
+use howdah_config::{Config, Explanation, Layer, Place, Sources};
 use howdah_core::text::plain;
 use serde::Serialize;
 use serde_json::Value;
