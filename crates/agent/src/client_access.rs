@@ -6,15 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_api::pgbouncer::{Controller, PgBouncer, PgBouncers};
 use howdah_config::Config;
 use howdah_proxy::Proxy;
 use howdah_proxy::route::Topology;
+use howdah_routing::pgbouncer::{Controller, PgBouncer, PgBouncers};
+use howdah_routing::{agent_check, proxy_control};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::context::Context;
-use crate::{agent_check, proxy_access, proxy_control, vip};
+use crate::{proxy_access, vip};
 
 pub struct ClientAccess {
     proxy: Option<Arc<Proxy>>,

@@ -6,17 +6,15 @@
 //! else again at each start. If it dies, PostgreSQL continues to run until the guard's deadline,
 //! and the guard starts a new agent, which adopts the running server.
 
-mod agent_check;
 mod callbacks;
 mod certificates;
 mod client_access;
+mod cluster_tasks;
 mod context;
 mod control_loop;
 mod directories;
 mod distance;
 mod fetch;
-#[doc(hidden)]
-pub mod fuzzing;
 mod hand_over;
 mod last_commit;
 mod local_postgres;
@@ -27,7 +25,6 @@ mod passwords;
 mod program;
 mod provision;
 mod proxy_access;
-mod proxy_control;
 mod reachability;
 mod reload;
 mod settings;

@@ -296,8 +296,9 @@ async fn start_node(
     postgres: Option<Arc<LocalPostgres>>,
 ) -> Result<(), StartError> {
     metrics.count_outages_after(node.log.last_log_at_open, howdah_node::clock::wall());
-    let served = howdah_api::serve(node, metrics.clone(), postgres).await;
+    let served = howdah_api::serve(node, metrics.clone(), postgres.clone()).await;
     served.map_err(|why| StartError::Other(why.to_string()))?;
+    crate::cluster_tasks::start(node, postgres);
     node.start();
     node.tasks.spawn("installed program", node.clone(), program::watch);
     node.tasks.spawn("memory", (), |()| release_free_memory());

@@ -7,6 +7,9 @@ use std::time::Duration;
 
 use howdah_config::Config;
 use howdah_node::NodeHandle;
+use howdah_operations::commands::ControlService;
+use howdah_operations::peer_service::PeerService;
+use howdah_operations::tokens::TokenStore;
 use howdah_pki::foreign::ServerFilesError;
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::{Access, Tokens};
@@ -18,12 +21,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 
 use crate::metrics::Metrics;
-use crate::operations::ControlService;
-use crate::peer_service::PeerService;
 use crate::rest::own_certificates::OwnCertificates;
 use crate::rest::{self, Rest};
-use crate::tokens::TokenStore;
-use crate::{apply_file, kubernetes, notifications, scheduler};
 
 /// Concurrent calls on one connection. A member needs only a few.
 const MAX_STREAMS: u32 = 256;
@@ -43,8 +42,7 @@ pub enum ServeError {
     Reflection(#[from] tonic_reflection::server::Error),
 }
 
-/// Starts the servers, and the tasks that carry out scheduled operations and send notifications. A witness has no
-/// `postgres`.
+/// Starts the servers. A witness has no `postgres`.
 ///
 /// # Errors
 /// If a port or the certificates for REST cannot be used.
@@ -83,36 +81,7 @@ pub async fn serve(
             serve_grpc(listener.map(local), auth_layer, routes)
         });
     }
-    node.tasks.spawn("scheduled operations", node.clone(), scheduler::run);
-    keep_in_force(node, postgres.clone());
-    if let Some(postgres) = postgres {
-        node.tasks.spawn("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
-    }
-    if let Some(webhook) = node.config.webhook.clone() {
-        node.tasks.spawn("notifications", (node.clone(), webhook), notifications::run);
-    }
     Ok(())
-}
-
-/// Starts the tasks for `apply_file` and for Kubernetes.
-fn keep_in_force(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
-    let (config, tasks) = (&node.config, &node.tasks);
-    if config.finds_zone() {
-        tasks.spawn("zone of the pod", node.clone(), kubernetes::pod::find_zone);
-    }
-    if config.labels_pods && !config.is_witness {
-        tasks.spawn("labels of the pods", node.clone(), kubernetes::labels::run);
-    }
-    if let Some(file) = config.apply_file.clone() {
-        tasks.spawn(
-            "apply_file",
-            (crate::Local { node: node.clone(), postgres }, file),
-            apply_file::run,
-        );
-        if !config.pgbouncer.addresses.is_empty() && !config.is_witness {
-            tasks.spawn("poolers of the pod", node.clone(), kubernetes::pod::watch_poolers);
-        }
-    }
 }
 
 /// A port that stays open if the task that serves it must be started again.

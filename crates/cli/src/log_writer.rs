@@ -46,7 +46,7 @@ fn write_lines(mut target: impl io::Write, messages: &Receiver<Message>) {
         match message {
             // There is no other place to report an error.
             Message::Line(line) => {
-                howdah_api::logs::remember(&line);
+                howdah_operations::logs::remember(&line);
                 drop(target.write_all(&line));
             }
             Message::Finish(done) => drop(done.send(())),

@@ -153,7 +153,7 @@ s3_credentials:
   "roles" $roles "databases" $databases) }}
 {{- end }}
 
-{{/* crates/api/src/kubernetes/release.rs describes the keys. */}}
+{{/* crates/apply-file/src/kubernetes/release.rs describes the keys. */}}
 {{- define "howdah.release.json" -}}
 {{- $secrets := include "howdah.secrets" . | fromJson }}
 {{- $login := dict "host" (print (include "howdah.name" .) "-rw") "namespace" .Release.Namespace "domain" .Values.clusterDomain

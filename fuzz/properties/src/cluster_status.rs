@@ -3,8 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use howdah_agent::fuzzing;
-use howdah_api::topology::{RecordTimes, create as current_topology};
 use howdah_config::ProxyConfig;
 use howdah_core::message::explain::explain;
 use howdah_core::report::ClusterReport;
@@ -12,6 +10,8 @@ use howdah_core::status::MemberStatus;
 use howdah_core::{Epoch, MemberName, WallTime};
 use howdah_node::OwnLease;
 use howdah_proxy::route::{Topology, Write, routes};
+use howdah_routing::fuzzing;
+use howdah_routing::topology::{RecordTimes, create as current_topology};
 use howdah_rpc::control::{ClusterStatus, Event};
 use howdah_rpc::peer::Status;
 use prost::Message;

@@ -9,6 +9,9 @@ use howdah_core::progress::Ending;
 use howdah_core::status::RestartConditions;
 use howdah_core::{MemberName, Rejection, WallTime};
 use howdah_node::NodeHandle;
+use howdah_operations::commands::reinit::Reinit;
+use howdah_operations::commands::schedule;
+use howdah_operations::runner::{self, Perform};
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::schedule_request::Operation as Later;
 use howdah_rpc::control::{FailoverRequest, ReloadRequest, RestartRequest, SwitchoverRequest};
@@ -16,9 +19,6 @@ use howdah_rpc::control::{FailoverRequest, ReloadRequest, RestartRequest, Switch
 use super::answer::Answer;
 use super::body::Fields;
 use super::{OTHER_METHODS, Rest};
-use crate::operations::reinit::Reinit;
-use crate::operations::schedule;
-use crate::runner::{self, Perform};
 
 /// Carries out a command, and responds when it has ended. Only `reinitialize` responds when it has
 /// started.

@@ -8,6 +8,10 @@ use howdah_core::Rejection;
 use howdah_core::cluster::operation::OperationError;
 use howdah_core::cluster::standby_cluster::Risk;
 use howdah_node::NodeHandle;
+use howdah_operations::commands::pause::Pause;
+use howdah_operations::commands::settings::EditError;
+use howdah_operations::commands::standby_cluster::Promote;
+use howdah_operations::runner;
 use howdah_pki::Role;
 use howdah_rpc::access::{AuthMethod, Caller, Principal};
 use howdah_rpc::control::EditConfigRequest;
@@ -15,10 +19,6 @@ use serde_json::{Value, json};
 
 use super::answer::Answer;
 use super::body::Fields;
-use crate::operations::pause::Pause;
-use crate::operations::settings::EditError;
-use crate::operations::standby_cluster::Promote;
-use crate::runner;
 
 /// Responds with the new configuration. As in Patroni, the key `pause` switches maintenance mode, and
 /// `standby_cluster: null` promotes the cluster.

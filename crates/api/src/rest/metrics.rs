@@ -109,12 +109,7 @@ impl Page<'_> {
 }
 
 /// The page of `howdah proxy`.
-pub(crate) fn of_proxy(
-    scope: &str,
-    name: &str,
-    ports: &[ListenerStatus],
-    counters: &Metrics,
-) -> String {
+pub fn of_proxy(scope: &str, name: &str, ports: &[ListenerStatus], counters: &Metrics) -> String {
     let mut page = Page { text: String::new(), scope, name };
     proxy::render(&mut page, ports);
     certificates(&mut page, counters);

@@ -5,17 +5,17 @@
 //! no majority. Commands use the same code as the gRPC services, and their bodies are validated
 //! before anything is changed.
 
-pub(crate) mod answer;
+pub mod answer;
 mod authorization;
 mod body;
 mod commands;
 mod config;
 mod health;
-pub(crate) mod metrics;
+pub mod metrics;
 pub(crate) mod own_certificates;
 mod restrictions;
 pub mod serve;
-pub(crate) mod shapes;
+pub mod shapes;
 mod ui;
 
 use std::collections::BTreeMap;
@@ -32,15 +32,15 @@ use howdah_config::RestConfig;
 use howdah_core::status::ClusterView;
 use howdah_core::text::plain;
 use howdah_node::NodeHandle;
+use howdah_operations::local::Local;
+use howdah_operations::tokens::TokenStore;
 use howdah_postgres::check_results::statistics::Statistics;
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::{Caller, Principal};
 use howdah_rpc::log_throttle::LogThrottle;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 
-use crate::Local;
 use crate::metrics::Metrics;
-use crate::tokens::TokenStore;
 use crate::ui::serve::OpenPages;
 use answer::Answer;
 pub use authorization::is_cross_site;

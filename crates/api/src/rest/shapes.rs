@@ -17,7 +17,7 @@ use super::answer::Answer;
 use crate::metrics::LocalFacts;
 
 /// The sessions of a proxy. `client_addr` and `client_port` have the values of these columns in `pg_stat_activity`.
-pub(crate) fn sessions(sessions: &[SessionStatus]) -> Answer {
+pub fn sessions(sessions: &[SessionStatus]) -> Answer {
     let one = |session: &SessionStatus| {
         json!({
             "client": session.client.to_string(),

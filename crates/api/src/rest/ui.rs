@@ -7,14 +7,14 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::response::Response;
 use howdah_core::report::overview::Overview;
+use howdah_operations::commands::actions::Action;
+use howdah_operations::queries::overview;
 use howdah_pki::{Role, token};
 use howdah_rpc::access::{AuthMethod, Caller, Principal};
 
 use super::answer::Answer;
 use super::authorization::{RequestKind, is_cross_site};
 use super::{Rest, restrictions};
-use crate::operations::actions::Action;
-use crate::queries::overview;
 use crate::ui::serve::{self, html, redirect};
 use crate::ui::{self, Links, Visitor, forms};
 

@@ -8,10 +8,10 @@ mod in_pod;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use howdah_api::apply_file::{CHART_FILE, Source};
-use howdah_api::kubernetes::ApiError;
-use howdah_api::kubernetes::release::{self, Release};
-use howdah_api::kubernetes::secrets::{self, SecretError};
+use howdah_apply_file::kubernetes::ApiError;
+use howdah_apply_file::kubernetes::release::{self, Release};
+use howdah_apply_file::kubernetes::secrets::{self, SecretError};
+use howdah_apply_file::{CHART_FILE, Source};
 use howdah_config::Config;
 use howdah_config::desired::Desired;
 use howdah_core::report::ClusterReport;

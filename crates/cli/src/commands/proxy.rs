@@ -45,7 +45,7 @@ pub(super) async fn run(global: &Global, args: &ProxyArgs) -> Result<u8, Failure
             _ = interrupt.recv() => {}
         }
     };
-    let result = howdah_api::separate_proxy::run(&config, access, stop).await;
+    let result = howdah_separate_proxy::run(&config, access, stop).await;
     log.finish();
     result.map(|()| DONE).map_err(|why| Failure::Error(why.to_string()))
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use howdah_api::logs::{redacted, secrets};
 use howdah_config::Config;
 use howdah_core::ClusterState;
 use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
+use howdah_operations::logs::{redacted, secrets};
 use howdah_rpc::control::{
     EventsRequest, ExplainRequest, GetConfigRequest, HistoryRequest, LogsRequest, StatusRequest,
 };
@@ -190,7 +190,7 @@ async fn of_this_machine(collected: &mut Collected, config: &Config) {
         plain(&format!("{key}: {}", if is_hidden { "[removed]" } else { &value })) + "\n"
     });
     collected.add("local/configuration.txt", Ok::<_, String>(lines.collect()));
-    for (log, text) in howdah_api::logs::of_postgres(config) {
+    for (log, text) in howdah_operations::logs::of_postgres(config) {
         collected.add(&format!("local/{log}"), Ok::<_, String>(text));
     }
     let mut journal = tokio::process::Command::new("journalctl");

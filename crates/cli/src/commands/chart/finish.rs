@@ -1,6 +1,6 @@
 //! The last Job of the chart of version 0.3.0, whose members do not apply their file themselves.
 
-use howdah_api::kubernetes;
+use howdah_apply_file::kubernetes;
 use howdah_core::report::ClusterReport;
 use tokio::time::sleep;
 

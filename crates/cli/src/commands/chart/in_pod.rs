@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use howdah_api::apply_file::{CHART_FILE, Source};
-use howdah_api::kubernetes::release::Release;
+use howdah_apply_file::kubernetes::release::Release;
+use howdah_apply_file::{CHART_FILE, Source};
 use howdah_core::message::ProblemCode;
 use howdah_core::status::MemberReport;
 use tokio::time::{Instant, sleep};

@@ -1,0 +1,162 @@
+//! Carries out the scheduled switchovers, restarts and drills when they are due.
+
+mod restarts;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::command::Unschedule;
+use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::forecast::uncopied_slots;
+use howdah_core::status::{ClusterView, Detector, ProblemStore as _};
+use howdah_core::{MemberName, Problem, level};
+use howdah_node::{NodeHandle, Proposer, clock};
+use howdah_postgres::local::LocalPostgres;
+use howdah_rpc::access::{AuthMethod, Caller};
+use howdah_rpc::control::SwitchoverRequest;
+
+use crate::commands::drill::RunDrill;
+use crate::runner::{self, Outcome, Perform, Run};
+
+/// The clock is read at least this often while something is scheduled, because it can be set.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs until the agent ends.
+pub async fn run(node: Arc<NodeHandle>) {
+    let mut applied = node.log.applied();
+    loop {
+        let waiting = applied.wait_for(|it| !it.state.schedule.is_empty()).await;
+        let Ok(schedule) = waiting.map(|it| it.state.schedule.clone()) else { return };
+        let due = |entry: &Scheduled| entry.due_for(&node.me, &schedule);
+        let Some(entry) = schedule.iter().min_by_key(|it| due(it)) else { continue };
+        let left_ms = due(entry).0.saturating_sub(clock::wall().0);
+        if left_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(left_ms).min(CHECK_INTERVAL)).await;
+            continue;
+        }
+        let claimed = claim(&node, entry.group(&schedule)).await;
+        if claimed.is_empty() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        } else {
+            carry_out(&node, claimed).await;
+        }
+    }
+}
+
+/// Removes the entries from the schedule, and returns them. It begins with the last, because the next member would
+/// otherwise become the first of the group, and claim the rest.
+async fn claim(node: &NodeHandle, group: Vec<&Scheduled>) -> Vec<Scheduled> {
+    let mut claimed = Vec::new();
+    for entry in group.into_iter().rev() {
+        match node.apply(Unschedule(entry.clone()), Proposer::Member).await {
+            Ok(_) => claimed.insert(0, entry.clone()),
+            Err(_) if claimed.is_empty() => break,
+            Err(_) => {}
+        }
+    }
+    claimed
+}
+
+/// Runs the drills that are due while this member leads. A time that was missed is not made up for.
+pub async fn run_drills((node, postgres): (Arc<NodeHandle>, Arc<LocalPostgres>)) {
+    let mut checked = clock::wall();
+    loop {
+        let next =
+            node.config.drills.iter().filter_map(|(kind, it)| Some((it.next(checked)?, *kind)));
+        let Some((due, kind)) = next.min_by_key(|(due, _)| *due) else {
+            return std::future::pending().await;
+        };
+        while clock::wall() < due {
+            tokio::time::sleep(due.since(clock::wall()).min(CHECK_INTERVAL)).await;
+        }
+        let state = node.state();
+        let leads = state.held().is_some_and(|record| record.holder == node.me);
+        // The previous leader may have begun this drill, if its clock is ahead.
+        let has_begun = state.requested.drill_at >= Some(due);
+        if leads && !has_begun && clock::wall().0.saturating_sub(due.0) <= MAX_DELAY_MS {
+            let drill = RunDrill { kind, allow_data_loss: false, postgres: postgres.clone() };
+            runner::ending(runner::start(&node, &scheduled_caller(&node), drill)).await;
+        }
+        checked = due.max(clock::wall());
+    }
+}
+
+fn scheduled_caller(node: &NodeHandle) -> Caller {
+    Caller::member(&node.me, AuthMethod::Schedule)
+}
+
+async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
+    node.problems.set(Detector::Schedule, None);
+    let is_late = entries.iter().any(|it| clock::wall().0.saturating_sub(it.at.0) > MAX_DELAY_MS);
+    let obstacle = is_late
+        .then_some(OperationError::TimeHasPassed)
+        .or(node.state().admit(Request::Unattended).err());
+    if let Some(why) = obstacle {
+        for entry in entries {
+            perform(node, Skipped { operation: entry.operation(), why: why.clone() }).await;
+        }
+    } else if let [Scheduled { member, plan: Plan::Switchover { candidate }, .. }] = &entries[..] {
+        switch_over(node, member, candidate.as_ref()).await;
+    } else {
+        restarts::run(node, &entries).await;
+    }
+}
+
+/// No operator is present who could accept the loss of a slot.
+async fn switch_over(node: &Arc<NodeHandle>, leader: &MemberName, candidate: Option<&MemberName>) {
+    let uncopied =
+        |view: &ClusterView<'_>| uncopied_slots(&view.switchover_checks(Some(leader), candidate).0);
+    let limit = Duration::from_millis(MAX_DELAY_MS);
+    node.wait_until(limit, |view| uncopied(view).is_none().then_some(())).await;
+    let (leader, candidate) = (leader.0.clone(), candidate.map(|it| it.0.clone()));
+    if let Some(why) = node.with_view(uncopied).map(OperationError::MayLoseSlots) {
+        perform(node, Skipped { operation: Operation::Switchover { candidate }, why }).await;
+    } else {
+        let candidate = candidate.unwrap_or_default();
+        perform(node, SwitchoverRequest { leader, candidate, ..Default::default() }).await;
+    }
+}
+
+/// Returns whether the operation has succeeded. The audit log records each result, and the first failure is a problem.
+async fn perform(
+    node: &Arc<NodeHandle>,
+    request: impl Perform<Done = Success, Error = OperationError>,
+) -> bool {
+    let operation = request.for_audit();
+    let ending = runner::ending(runner::start(node, &scheduled_caller(node), request)).await;
+    let Err(cause) = ending.result else { return true };
+    if let Some(operation) = operation {
+        report_failure(node, operation, cause);
+    }
+    false
+}
+
+fn report_failure(node: &NodeHandle, operation: Operation, cause: OperationError) {
+    let is_intended =
+        matches!(cause, OperationError::RestartCondition(_) | OperationError::Cancelled);
+    if !is_intended && !node.problems.has(Detector::Schedule) {
+        node.problems.set(Detector::Schedule, Some(Problem::ScheduleFailed { operation, cause }));
+    }
+}
+
+/// An operation that only leaves its entry in the audit log.
+struct Skipped {
+    operation: Operation,
+    why: OperationError,
+}
+
+impl Perform for Skipped {
+    const LEVEL: u32 = level::V0_2_0;
+    type Done = Success;
+    type Error = OperationError;
+
+    fn for_audit(&self) -> Option<Operation> {
+        Some(self.operation.clone())
+    }
+
+    async fn perform(self, _: &Run) -> Outcome {
+        Err(self.why)
+    }
+}

@@ -1,0 +1,134 @@
+//! Carries out the restarts that are scheduled for the same time, in the order of `howdah restart`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::level::V0_4_0;
+use howdah_core::status::{ClusterView, MemberReport, RestartConditions, RestartOrder};
+use howdah_core::{MemberName, Operation, OperationError};
+use howdah_node::NodeHandle;
+use howdah_rpc::control::RestartRequest;
+
+use super::{Skipped, perform, report_failure};
+use crate::commands::procedure::Begin;
+
+const WAIT_LIMIT: Duration = Duration::from_millis(MAX_DELAY_MS);
+/// A new sequence replaces the results of the previous one, so its client gets this time to read them.
+const READING_TIME: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
+    let (report, mut timeouts_ms) = (node.report(), BTreeMap::new());
+    // The conditions are checked only once, because each restart changes them.
+    for entry in entries {
+        let Plan::Restart { role, pending, version_below, timeout_ms } = &entry.plan else {
+            continue;
+        };
+        let conditions = RestartConditions { role, pending: *pending, version_below };
+        let unmet = match report.member(entry.member.as_str()) {
+            None => Some(OperationError::NoSuchMember { member: entry.member.0.clone() }),
+            Some(it) => conditions
+                .unmet(it)
+                .filter(|_| it.can_restart())
+                .map(OperationError::RestartCondition),
+        };
+        match unmet {
+            Some(why) => _ = perform(node, Skipped { operation: entry.operation(), why }).await,
+            None => _ = timeouts_ms.insert(&entry.member, *timeout_ms),
+        }
+    }
+    let members: Vec<_> =
+        report.members.iter().filter(|it| timeouts_ms.contains_key(&it.name)).collect();
+    let restart =
+        |name: &MemberName| Task::RestartPostgres { timeout_ms: timeouts_ms[name], only: None };
+    let steps = RestartOrder::of(&members).steps(&report.members, Kind::ScheduledRestart, restart);
+    if steps.is_empty() {
+        return;
+    }
+    if !node.state().permits(Request::Restart) {
+        let idle = |view: &ClusterView<'_>| view.state.permits(Request::Restart).then_some(());
+        node.wait_until(WAIT_LIMIT, idle).await;
+        tokio::time::sleep(READING_TIME).await;
+    }
+    let state = node.state();
+    if let Err(why) = state.admit(Request::Restart) {
+        for member in timeouts_ms.keys() {
+            let operation = Operation::Restart { member: member.0.clone() };
+            perform(node, Skipped { operation, why: why.clone() }).await;
+        }
+        return;
+    }
+    let sequence = Sequence::after(state.sequence.as_ref(), Kind::ScheduledRestart, steps);
+    let stopped = match state.feature_level >= V0_4_0 {
+        true => run_in_cluster(node, &sequence).await,
+        false => run_in_this_agent(node, &sequence).await,
+    };
+    let Some((index, awaited)) = stopped else { return };
+    for member in sequence.restarts_after(index) {
+        skip(node, member, awaited.clone()).await;
+    }
+}
+
+async fn skip(node: &Arc<NodeHandle>, member: &MemberName, awaited: MemberName) {
+    let operation = Operation::Restart { member: member.0.clone() };
+    perform(node, Skipped { operation, why: OperationError::AwaitedRestart(awaited) }).await;
+}
+
+/// Returns the index of the step at which the sequence has stopped, and the member that does not serve.
+async fn run_in_cluster(
+    node: &Arc<NodeHandle>,
+    sequence: &Sequence,
+) -> Option<(usize, MemberName)> {
+    perform(node, Begin(sequence.clone())).await.then_some(())?;
+    let when_ended = |view: &ClusterView<'_>| {
+        let own = view.state.sequence.as_ref().filter(|found| found.id == sequence.id);
+        own.is_none_or(|own| own.position().is_none()).then(|| own.cloned())
+    };
+    let ended = node.until(when_ended).await?;
+    for Step { member, task, result, .. } in &ended.steps {
+        if let Some(Err(cause)) = result {
+            report_failure(node, task.operation(member), cause.clone());
+        }
+    }
+    let index = ended.stopped_at()?;
+    match &ended.steps[index].result {
+        Some(Err(OperationError::Cancelled)) => None,
+        Some(Err(OperationError::AwaitedRestart(other))) => Some((index, other.clone())),
+        _ => Some((index, ended.steps[index].member.clone())),
+    }
+}
+
+/// Like [`run_in_cluster`], for a cluster with members before version 0.4.0. The restarts end with this agent.
+async fn run_in_this_agent(
+    node: &Arc<NodeHandle>,
+    sequence: &Sequence,
+) -> Option<(usize, MemberName)> {
+    for (index, Step { member, task, .. }) in sequence.steps.iter().enumerate() {
+        let Task::RestartPostgres { timeout_ms, .. } = *task else {
+            let written = node.with_view(|view| view.leader_lsn());
+            let replayed = |view: &ClusterView<'_>| {
+                let standby = view.recent_status(member).filter(|status| status.is_standby());
+                standby.is_none_or(|status| status.replay_lsn >= written).then_some(())
+            };
+            node.wait_until(WAIT_LIMIT, replayed).await;
+            continue;
+        };
+        let is_due =
+            |view: &ClusterView<'_>| view.restarting_member(member).is_none().then_some(());
+        node.wait_until(WAIT_LIMIT, is_due).await;
+        if let Some(other) = node.with_view(|view| view.restarting_member(member)) {
+            skip(node, member, other.clone()).await;
+            return Some((index, other));
+        }
+        let can_restart =
+            node.report().member(member.as_str()).is_some_and(MemberReport::can_restart);
+        let request = RestartRequest { member: member.0.clone(), timeout_ms, ..Default::default() };
+        if !perform(node, request).await && can_restart {
+            return Some((index, member.clone()));
+        }
+    }
+    None
+}

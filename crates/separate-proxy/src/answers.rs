@@ -1,0 +1,187 @@
+//! Combines the answers of the members to a topology. This module performs no I/O.
+//!
+//! Only the holder's own answer proves a lease. It contains the deadline of the guard, so this proxy stops using a
+//! primary no later than the primary's own proxy does. The answers of the other members can only shorten the lease.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use howdah_core::BootInstant;
+use howdah_operations::queries::routes::{decode_leader, decode_server};
+use howdah_proxy::route::{Leader, Topology};
+use howdah_rpc::control::RoutesResponse;
+
+/// Members answer every second.
+const RECENT: Duration = Duration::from_secs(4);
+/// The proxy remains ready for this time without a member that has a majority.
+const UNREADY_AFTER: Duration = Duration::from_secs(15);
+
+#[derive(Default)]
+pub(super) struct Answers {
+    /// By the address of the member, with the time at which the request was sent.
+    last: BTreeMap<String, (RoutesResponse, BootInstant)>,
+    /// The last lease that a holder has reported, with its renewals. A new agent reports none for a moment.
+    lease: Option<(Leader, u64)>,
+    has_seen_primary: bool,
+}
+
+impl Answers {
+    pub fn record(&mut self, address: String, response: RoutesResponse, sent: BootInstant) {
+        // Also those of higher epochs, because epochs begin again in a new Raft group.
+        if response.quorum {
+            self.last
+                .retain(|_, (old, at)| old.epoch == response.epoch || sent.since(*at) <= RECENT);
+        }
+        let RoutesResponse { epoch, renewals, ttl_ms, .. } = response;
+        let reported = decode_leader(&response, sent);
+        self.last.insert(address, (response, sent));
+        if self.last.values().any(|(it, _)| it.epoch > epoch) {
+            return;
+        }
+        self.has_seen_primary |= reported.as_ref().is_some_and(|leader| leader.open);
+        let kept = self.lease.take().filter(|(leader, _)| leader.epoch.0 == epoch);
+        self.lease = reported.map(|leader| (leader, renewals)).or(kept);
+        // Maintenance mode has ended.
+        if let Some((leader, _)) =
+            self.lease.as_mut().filter(|(_, known)| ttl_ms > 0 && renewals > *known)
+        {
+            leader.until.get_or_insert(sent + Duration::from_millis(ttl_ms));
+        }
+    }
+
+    fn leader(&self, now: BootInstant) -> Option<Leader> {
+        let (leader, renewals) = self.lease.as_ref()?;
+        let ends_it = |it: &RoutesResponse| {
+            it.lease_ended && (it.epoch, it.renewals) >= (leader.epoch.0, *renewals)
+        };
+        let has_ended = leader.until.is_some_and(|until| until <= now)
+            || self.last.values().any(|(it, _)| ends_it(it));
+        (!has_ended).then(|| leader.clone())
+    }
+
+    /// The leader's answer is preferred, so that the routes do not alternate.
+    fn rank((it, at): &(RoutesResponse, BootInstant), now: BootInstant) -> impl Ord + use<> {
+        (it.epoch, now.since(*at) <= RECENT, it.lease.is_some(), it.quorum, *at)
+    }
+
+    /// The best answer about the servers.
+    fn best(&self, now: BootInstant) -> Option<&RoutesResponse> {
+        self.last.values().max_by_key(|it| Self::rank(it, now)).map(|(response, _)| response)
+    }
+
+    /// The addresses of the members that have answered. Those with a majority come first, and then the best.
+    pub fn by_quality(&self, now: BootInstant) -> Vec<String> {
+        let mut all: Vec<_> = self.last.iter().collect();
+        all.sort_by_key(|(_, it)| (it.0.quorum && now.since(it.1) <= RECENT, Self::rank(it, now)));
+        all.into_iter().rev().map(|(address, _)| address.clone()).collect()
+    }
+
+    pub fn control_addresses(&self, now: BootInstant) -> &[String] {
+        self.best(now).map_or(&[], |best| &best.control_addresses)
+    }
+
+    pub fn why_not_ready(&self, now: BootInstant) -> Option<&'static str> {
+        if !self.last.values().any(|(it, at)| it.quorum && now.since(*at) <= UNREADY_AFTER) {
+            return Some("it reaches no member that has contact with a majority");
+        }
+        (!self.has_seen_primary).then_some("it has not reached a primary yet")
+    }
+
+    pub fn topology(&self, now: BootInstant) -> Topology {
+        let Some(best) = self.best(now) else {
+            return Topology {
+                why_none: "the proxy cannot reach any member".to_owned(),
+                ..Topology::default()
+            };
+        };
+        let leader = self.leader(now);
+        let why_none = match best.not_writable_because.as_str() {
+            "" => "the proxy cannot reach the leader",
+            why => why,
+        };
+        Topology {
+            leader,
+            why_none: why_none.to_owned(),
+            members: best.servers.iter().map(decode_server).collect(),
+            ..Topology::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use howdah_rpc::control::HeldLease;
+
+    use super::*;
+
+    fn at(second: u64) -> BootInstant {
+        BootInstant(second * 1_000_000_000)
+    }
+
+    /// A lease of 0 ms has no limit.
+    fn record(answers: &mut Answers, second: u64, member: &str, epoch: u64, lease_ms: Option<u64>) {
+        let lease = lease_ms.map(|valid_ms| HeldLease {
+            member: member.into(),
+            valid_ms,
+            unlimited: valid_ms == 0,
+            ..HeldLease::default()
+        });
+        answers.record(
+            member.into(),
+            RoutesResponse { epoch, lease, quorum: true, ..RoutesResponse::default() },
+            at(second),
+        );
+    }
+
+    fn leader(answers: &Answers, second: u64) -> String {
+        answers.topology(at(second)).leader.map(|it| it.name.0).unwrap_or_default()
+    }
+
+    #[test]
+    fn only_the_holder_extends_a_lease_which_counts_from_the_request() {
+        let answers = &mut Answers::default();
+        record(answers, 9, "n2", 3, None);
+        assert!(answers.why_not_ready(at(9)).is_some());
+        record(answers, 10, "n1", 3, Some(4000));
+        record(answers, 13, "n2", 3, None);
+        assert_eq!([leader(answers, 13), leader(answers, 14)], ["n1", ""]);
+        assert_eq!(
+            [28, 29].map(|second| answers.why_not_ready(at(second)).is_none()),
+            [true, false]
+        );
+    }
+
+    #[test]
+    fn a_higher_epoch_ends_even_a_lease_without_a_limit() {
+        let answers = &mut Answers::default();
+        record(answers, 10, "n1", 3, Some(0));
+        record(answers, 99, "n2", 3, None);
+        assert_eq!(leader(answers, 99), "n1");
+        record(answers, 100, "n2", 4, None);
+        record(answers, 101, "n1", 3, Some(0));
+        assert_eq!(leader(answers, 101), "");
+    }
+
+    #[test]
+    fn a_lease_outlasts_its_agent_but_not_its_revocation_or_the_end_of_a_pause() {
+        let answers = &mut Answers::default();
+        record(answers, 10, "n1", 3, Some(0));
+        record(answers, 11, "n1", 3, None);
+        let resumed =
+            RoutesResponse { epoch: 3, renewals: 1, ttl_ms: 5000, ..RoutesResponse::default() };
+        for second in [20, 23] {
+            answers.record("n2".into(), resumed.clone(), at(second));
+        }
+        assert_eq!([leader(answers, 24), leader(answers, 25)], ["n1", ""]);
+        answers.record("n2".into(), RoutesResponse { lease_ended: true, ..resumed }, at(24));
+        assert_eq!(leader(answers, 24), "");
+    }
+
+    #[test]
+    fn a_new_raft_group_replaces_the_answers_of_lost_members() {
+        let answers = &mut Answers::default();
+        record(answers, 10, "n1", 30, Some(4000));
+        record(answers, 100, "n2", 1, Some(4000));
+        assert_eq!(leader(answers, 101), "n2");
+    }
+}
