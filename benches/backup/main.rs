@@ -18,8 +18,8 @@ use howdah_benches::number_from_env;
 use howdah_rpc::control::BackupsRequest;
 use howdah_tests::backups::{self, Hold, backed_up};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::cluster::printed;
-use howdah_tests::writer::longest_gap;
 use howdah_tests::{Cluster, Options, Writer};
 
 const LIMIT: Duration = Duration::from_secs(600);

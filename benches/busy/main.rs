@@ -10,7 +10,7 @@ use anyhow::Result;
 use howdah_benches::limit::at_most;
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
-use howdah_tests::writer::longest_gap;
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::{Cluster, Options, Writer};
 use nix::sys::signal::Signal;
 

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use howdah_benches::{is_started_by_cargo_bench, number_from_env};
 use howdah_tests::checks::supported_leader;
 use howdah_tests::cluster::printed;
-use howdah_tests::fault::suspend;
+use howdah_tests::faults::fault::suspend;
 use howdah_tests::net::{self, Blackhole, Net};
 use howdah_tests::process::{KillOnDrop, tree_pids};
 use howdah_tests::seeded_rng::SeededRng;

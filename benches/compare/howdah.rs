@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use howdah_tests::checks::supported_leader;
 use howdah_tests::net::Net;
 use howdah_tests::process::tree_pids;
-use howdah_tests::separate_proxy::SeparateProxy;
+use howdah_tests::programs::separate_proxy::SeparateProxy;
 use howdah_tests::{Cluster, Options, Pgbouncer};
 
 use crate::client::Address;

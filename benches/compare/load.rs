@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use howdah_tests::Member;
+use howdah_tests::clients::queries::{PREPARE, start_report};
 use howdah_tests::cluster::printed;
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::queries::{PREPARE, start_report};
 
 use crate::system::System;
 

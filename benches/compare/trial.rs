@@ -5,8 +5,8 @@ use std::sync::RwLock;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use howdah_tests::clients::pools::{Application, Pool};
 use howdah_tests::net::Net;
-use howdah_tests::pools::{Application, Pool};
 use howdah_tests::{Member, wait_up_to};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

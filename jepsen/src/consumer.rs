@@ -2,8 +2,8 @@
 
 use anyhow::Result;
 use howdah_tests::Cluster;
+use howdah_tests::clients::subscriber::{self, Subscriber};
 use howdah_tests::cluster::printed;
-use howdah_tests::subscriber::{self, Subscriber};
 
 use crate::check::{Anomaly, Verdict};
 

@@ -1,4 +1,4 @@
-// The example for HikariCP in docs/drivers.md. tests/src/pools.rs describes input and output.
+// The example for HikariCP in docs/drivers.md. tests/src/clients/pools.rs describes input and output.
 
 import com.zaxxer.hikari.HikariDataSource;
 import java.sql.SQLException;

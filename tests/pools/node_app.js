@@ -1,4 +1,4 @@
-// The example for node-postgres in docs/drivers.md. tests/src/pools.rs describes input and output.
+// The example for node-postgres in docs/drivers.md. tests/src/clients/pools.rs describes input and output.
 "use strict";
 const { DatabaseError, Pool } = require("pg");
 

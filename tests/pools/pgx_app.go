@@ -1,4 +1,4 @@
-// The example for pgx in docs/drivers.md. tests/src/pools.rs describes input and output.
+// The example for pgx in docs/drivers.md. tests/src/clients/pools.rs describes input and output.
 package main
 
 import (

@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-# The example for Ruby in docs/drivers.md. tests/src/pools.rs describes input and output.
+# The example for Ruby in docs/drivers.md. tests/src/clients/pools.rs describes input and output.
 require 'pg'
 
 DSN = ARGV[0]

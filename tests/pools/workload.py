@@ -1,4 +1,4 @@
-"""What the example applications do with their pools. tests/src/pools.rs describes input and output."""
+"""What the example applications do with their pools. tests/src/clients/pools.rs describes input and output."""
 
 import itertools
 import os

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::ClusterStatus;
 
+use crate::clients::writer::{Ack, LIST, Writer, longest_gap};
 use crate::cluster::Cluster;
 use crate::process::KillOnDrop;
 use crate::test_env::{check_speed, wait_for};
-use crate::writer::{Ack, LIST, Writer, longest_gap};
 
 /// The acknowledged ids that the leader does not have.
 pub async fn lost(cluster: &Cluster, acks: &[Ack]) -> Result<BTreeSet<i64>> {

@@ -8,54 +8,38 @@
 //! the directories of the test, never by name alone, so that no other process is killed.
 
 pub mod backups;
-pub mod calls;
 pub mod checks;
+pub mod clients;
 pub mod cluster;
-pub mod disks;
-pub mod failpoint;
-pub mod fault;
+pub mod faults;
 pub mod gray;
-pub mod haproxy;
 pub mod heavy;
 pub mod keys;
-pub mod manager;
 pub mod member;
 pub mod net;
 pub mod options;
 pub mod patroni;
-pub mod pgbench;
-pub mod pgbouncer;
-pub mod plain_server;
-pub mod pools;
 mod post_mortem;
-pub mod power;
 pub mod process;
-pub mod proxy_clients;
-pub mod queries;
-pub mod rest;
+pub mod programs;
 pub mod seeded_rng;
-pub mod separate_proxy;
-pub mod slow_link;
 pub mod spec;
-pub mod subscriber;
-pub mod systemd_machine;
 pub mod test_env;
 pub mod versions;
-pub mod volume;
-pub mod writer;
+
+pub use clients::proxy_clients::ProxyClients;
+pub use clients::writer::{Ack, Writer};
+pub use faults::disks::Disks;
+pub use faults::fault::Fault;
+pub use faults::power::Machine;
+pub use faults::volume::Volume;
+pub use programs::haproxy::Haproxy;
+pub use programs::pgbouncer::Pgbouncer;
 
 pub use cluster::Cluster;
-pub use disks::Disks;
-pub use fault::Fault;
-pub use haproxy::Haproxy;
 pub use member::Member;
 pub use options::Options;
-pub use pgbouncer::Pgbouncer;
-pub use power::Machine;
-pub use proxy_clients::ProxyClients;
 pub use test_env::{TestEnv, check_speed, skip, wait_for, wait_up_to};
-pub use volume::Volume;
-pub use writer::{Ack, Writer};
 
 /// Asks one cluster several questions in turn, which saves the start of a cluster for each.
 ///

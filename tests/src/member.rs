@@ -15,13 +15,12 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::backups::BACKUP_PORT;
+use crate::clients::rest;
 use crate::cluster::printed;
-use crate::keys;
-use crate::net;
 use crate::options::Options;
 use crate::process::{Process, alive, all_processes, process_tree};
-use crate::rest;
 use crate::test_env::{PATIENCE, TestEnv};
+use crate::{keys, net};
 
 pub struct Member {
     pub name: String,

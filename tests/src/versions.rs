@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::proxy_clients::{check_rows, longest_gaps, read_write_config, unjustified_errors};
+use crate::clients::proxy_clients::{
+    check_rows, longest_gaps, read_write_config, unjustified_errors,
+};
 use crate::{Cluster, Options, ProxyClients};
 
 /// The programs that `tools/needs pg-MAJOR` installs.

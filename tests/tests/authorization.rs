@@ -11,13 +11,12 @@ use howdah_pki::{
 use howdah_rpc::access::Access;
 use howdah_rpc::channel::lazy;
 use howdah_rpc::control::FenceRequest;
-
-use howdah_tests::calls::{call_error, calls, check_permissions};
+use howdah_tests::clients::calls::{call_error, calls, check_permissions};
+use howdah_tests::clients::rest::{self, Request, get};
 use howdah_tests::cluster::printed;
-use howdah_tests::keys::{SCOPE, paths};
+use howdah_tests::keys::{self, SCOPE, paths};
 use howdah_tests::net::Net;
-use howdah_tests::rest::{self, Request, get};
-use howdah_tests::{Cluster, Member, Options, ask, keys, skip, wait_for};
+use howdah_tests::{Cluster, Member, Options, ask, skip, wait_for};
 use serde_json::Value;
 use tonic::Code;
 use tonic::transport::Channel;

@@ -13,14 +13,13 @@ use howdah_rpc::access::Access;
 use howdah_rpc::channel::lazy;
 use howdah_rpc::control::StatusRequest;
 use howdah_rpc::control::control_client::ControlClient;
-
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{HelloRequest, JoinRequest};
-use howdah_tests::calls::{call_error, check_permissions};
 use howdah_tests::checks::{LeadershipSnapshot, check_uninterrupted_writes, start_writer};
-use howdah_tests::keys::{SCOPE, issue, paths};
+use howdah_tests::clients::calls::{call_error, check_permissions};
+use howdah_tests::keys::{self, SCOPE, issue, paths};
 use howdah_tests::net::{self, Net};
-use howdah_tests::{Cluster, Options, ask, keys, skip, wait_for};
+use howdah_tests::{Cluster, Options, ask, skip, wait_for};
 use tonic::Code;
 use tonic::transport::Channel;
 

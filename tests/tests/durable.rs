@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{list_errors, lost, wait_for_ack_after, wait_for_acks};
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::net::Net;
 use howdah_tests::seeded_rng::{SeededRng, number, seed};
-use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Fault, Options, Writer, wait_for};
 
 /// Minimum and maximum length of a fault: shorter than one lease of 5 s, and longer than three.

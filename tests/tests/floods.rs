@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{LeadershipSnapshot, start_writer};
+use howdah_tests::clients::rest::{self, Request, get};
 use howdah_tests::cluster::printed;
-use howdah_tests::rest::{self, Request, get};
 use howdah_tests::{Cluster, Options, check_speed, wait_for};
 use tokio_rustls::rustls::{ClientConfig, ClientConnection, StreamOwned};
 

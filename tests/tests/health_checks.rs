@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::rest::{self, Request, get};
+use howdah_tests::clients::rest::{self, Request, get};
 use howdah_tests::{Cluster, Member, wait_for};
 
 /// Sends a request without credentials and returns status code and body.

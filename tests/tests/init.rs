@@ -13,11 +13,11 @@ use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::files::CA_KEY;
 use howdah_pki::{CertificateAuthority, Role};
 use howdah_tests::checks::{LeadershipSnapshot, check_uninterrupted_writes, start_writer};
+use howdah_tests::clients::rest;
 use howdah_tests::keys::{self, SCOPE, issue, issue_for, paths};
 use howdah_tests::member::copy;
 use howdah_tests::net::{Net, command};
 use howdah_tests::process::{KillOnDrop, all_processes};
-use howdah_tests::rest;
 use howdah_tests::{Cluster, Options, TestEnv, wait_for, wait_up_to};
 use serde_json::Value;
 

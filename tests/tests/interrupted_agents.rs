@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{
     check_nothing_lost, start_writer, wait_for_ack_after, wait_until_unsupported,
 };
-use howdah_tests::failpoint::Failpoint;
+use howdah_tests::faults::failpoint::Failpoint;
 use howdah_tests::{Cluster, Options, Writer};
 
 /// The change of leader during which the members reach a point.

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{start_writer, supported_leader};
+use howdah_tests::clients::pools::{Application, Pool, longest_pause};
 use howdah_tests::cluster::{PASSWORD, printed};
 use howdah_tests::net::{Blackhole, Net};
-use howdah_tests::pools::{Application, Pool, longest_pause};
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::separate_proxy::SeparateProxy;
+use howdah_tests::programs::separate_proxy::SeparateProxy;
 use howdah_tests::{Cluster, Options, Writer, ask, check_speed, skip, wait_for};
 use nix::sys::signal::Signal;
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
+use howdah_tests::clients::proxy_clients::{read_write_config, session};
+use howdah_tests::clients::rest;
 use howdah_tests::cluster::{PASSWORD, printed};
-use howdah_tests::proxy_clients::{read_write_config, session};
-use howdah_tests::separate_proxy::SeparateProxy;
-use howdah_tests::{Cluster, rest, wait_for};
+use howdah_tests::programs::separate_proxy::SeparateProxy;
+use howdah_tests::{Cluster, wait_for};
 
 /// A program that connects to this port of the first member, with TLS if the server has it.
 fn through_proxy(cluster: &Cluster, program: &str, port: u16) -> Result<Command> {

@@ -5,15 +5,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::start_writer;
-use howdah_tests::cluster::PASSWORD;
-use howdah_tests::net::Net;
-use howdah_tests::pgbench::Pgbench;
-use howdah_tests::proxy_clients::{
+use howdah_tests::clients::pgbench::Pgbench;
+use howdah_tests::clients::proxy_clients::{
     Attempt, Outcome, connection_errors, longest_gaps, read_only_config, read_write_config,
     session, writes,
 };
+use howdah_tests::cluster::PASSWORD;
+use howdah_tests::net::Net;
+use howdah_tests::programs::pgbouncer;
 use howdah_tests::{
-    Cluster, Haproxy, Options, Pgbouncer, ProxyClients, ask, check_speed, pgbouncer, wait_for,
+    Cluster, Haproxy, Options, Pgbouncer, ProxyClients, ask, check_speed, wait_for,
 };
 
 /// Reads a number of repetitions from an environment variable, for longer runs by hand.

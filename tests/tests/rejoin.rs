@@ -7,8 +7,8 @@ use std::process::Stdio;
 use anyhow::{Context, Result, bail, ensure};
 use howdah_rpc::control::{ClusterStatus, FailoverRequest, LostRequest};
 use howdah_tests::checks::{open_sessions, supported_leader};
+use howdah_tests::clients::rest::metric;
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::rest::metric;
 use howdah_tests::{Cluster, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 

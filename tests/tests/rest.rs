@@ -1,7 +1,7 @@
 //! REST operations and status codes, HAProxy with the REST health checks, and gRPC for generic clients.
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::rest::{self, Request};
+use howdah_tests::clients::rest::{self, Request};
 use howdah_tests::{Cluster, Haproxy, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 

@@ -4,17 +4,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::LeadershipSnapshot;
+use howdah_tests::clients::pgbench::Pgbench;
+use howdah_tests::clients::rest::{self, Request};
 use howdah_tests::keys::paths;
-use howdah_tests::pgbench::Pgbench;
 use howdah_tests::process::all_processes;
-use howdah_tests::rest::{self, Request};
 use howdah_tests::{Cluster, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 

@@ -9,8 +9,8 @@ use howdah_tests::checks::{
     check_nothing_lost, check_single_writer, check_uninterrupted_writes, commit_locally,
     start_writer, supported_leader, turns, wait_for_ack_after, wait_for_acks_by,
 };
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::process::alive;
-use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Options, Volume, ask, wait_for};
 use nix::sys::signal::Signal;
 

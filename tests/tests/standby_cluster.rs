@@ -3,11 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use howdah_tests::clients::proxy_clients::{
+    ProxyClients, check_rows, longest_gaps, read_write_config,
+};
+use howdah_tests::clients::rest::{self, Request};
 use howdah_tests::cluster::{PASSWORD, printed};
 use howdah_tests::patroni::Patroni;
-use howdah_tests::plain_server::{PlainServer, roles_and_table};
-use howdah_tests::proxy_clients::{ProxyClients, check_rows, longest_gaps, read_write_config};
-use howdah_tests::rest::{self, Request};
+use howdah_tests::programs::plain_server::{PlainServer, roles_and_table};
 use howdah_tests::{Cluster, Options, backups, check_speed, wait_for};
 use tokio_postgres::config::TargetSessionAttrs;
 

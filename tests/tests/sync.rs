@@ -7,9 +7,9 @@ use howdah_rpc::control::RestartRequest;
 use howdah_tests::checks::{
     check_nothing_lost, start_writer, wait_for_ack_after, wait_for_acks_by,
 };
+use howdah_tests::clients::queries::{PREPARE, start_report, start_stuck_query};
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::cluster::PASSWORD;
-use howdah_tests::queries::{PREPARE, start_report, start_stuck_query};
-use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, Member, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
 use howdah_tests::process::Process;
-use howdah_tests::systemd_machine::{self, SystemdMachine};
+use howdah_tests::programs::systemd_machine::{self, SystemdMachine};
 use howdah_tests::{Cluster, Options, TestEnv, skip, wait_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

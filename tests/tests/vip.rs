@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use howdah_tests::clients::proxy_clients::session;
 use howdah_tests::cluster::PASSWORD;
 use howdah_tests::net::Net;
-use howdah_tests::proxy_clients::session;
 use howdah_tests::{Cluster, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 

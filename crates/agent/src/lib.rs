@@ -7,31 +7,21 @@
 //! and the guard starts a new agent, which adopts the running server.
 
 mod callbacks;
-mod certificates;
 mod client_access;
 mod cluster_tasks;
 mod context;
 mod control_loop;
 mod directories;
-mod distance;
 mod fetch;
 mod hand_over;
-mod last_commit;
 mod local_postgres;
-mod member_addresses;
-mod member_record;
-mod orphans;
-mod passwords;
 mod program;
 mod provision;
-mod proxy_access;
-mod reachability;
 mod reload;
-mod settings;
 mod start;
 mod support;
 mod upgrade;
-mod vip;
+pub mod upkeep;
 mod witness;
 
 pub use program::Program;

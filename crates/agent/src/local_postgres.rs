@@ -33,8 +33,9 @@ impl Cluster for KnownCluster {
     }
 
     fn record_kill(&self, why: String) {
-        let incident =
-            howdah_core::cluster::incident::Incident::Killed(howdah_core::text::Diagnostic(why));
+        let incident = howdah_core::cluster::history::incident::Incident::Killed(
+            howdah_core::text::Diagnostic(why),
+        );
         self.0.record_incident(incident, howdah_node::clock::wall());
     }
 

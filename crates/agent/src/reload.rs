@@ -15,7 +15,7 @@ use howdah_core::cluster::operation::{ReloadError, Reloaded};
 use tokio::sync::oneshot;
 
 use crate::context::Context;
-use crate::member_record;
+use crate::upkeep::member_record;
 
 /// Reloads the configuration, and sends or logs the result. It does not wait for a job, which may take hours or may fail
 /// because of the configuration.

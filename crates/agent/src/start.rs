@@ -27,11 +27,9 @@ use crate::client_access::ClientAccess;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, End, Inbox, LoopEvent};
 use crate::local_postgres::{KnownCluster, archive};
+use crate::upkeep::{certificates, member_addresses, member_record, passwords, settings};
 use crate::witness::Witness;
-use crate::{
-    Program, certificates, directories, member_addresses, member_record, passwords, program,
-    settings,
-};
+use crate::{Program, directories, program};
 
 /// Time limit for closing the store of the replicated log. A hanging disk must not prevent this
 /// agent from ending, and thereby the next one from starting.
@@ -340,10 +338,10 @@ fn start_tasks(
     tasks.spawn("member record", context.clone(), |it| {
         member_record::run(it.node.clone(), Some(it.postgres.clone()))
     });
-    tasks.spawn("distance", context.node.clone(), crate::distance::run);
-    tasks.spawn("ports of the other members", context.clone(), crate::reachability::run);
-    tasks.spawn("last commit", context.clone(), crate::last_commit::run);
-    tasks.spawn("orphaned sessions", context.clone(), crate::orphans::run);
+    tasks.spawn("distance", context.node.clone(), crate::upkeep::distance::run);
+    tasks.spawn("ports of the other members", context.clone(), crate::upkeep::reachability::run);
+    tasks.spawn("last commit", context.clone(), crate::upkeep::last_commit::run);
+    tasks.spawn("orphaned sessions", context.clone(), crate::client_access::orphans::run);
     tasks.spawn("major upgrades", context.clone(), crate::upgrade::watch);
     tasks.spawn("passwords", context.clone(), passwords::run);
     tasks.spawn("cluster-wide settings", context.clone(), settings::run);
@@ -433,7 +431,7 @@ fn options(config: &Config, timings: Timings, access: &Access) -> Options {
 fn forward_guard_events(
     events: std::sync::mpsc::Receiver<Event>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
-    support: tokio::sync::watch::Sender<howdah_core::cluster::support::SupportReport>,
+    support: tokio::sync::watch::Sender<howdah_core::cluster::election::support::SupportReport>,
 ) {
     std::thread::spawn(move || {
         while let Ok(event) = events.recv() {

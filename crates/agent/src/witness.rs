@@ -16,8 +16,9 @@ use howdah_node::{LocalCommand, NodeHandle, PendingCommand, clock};
 use howdah_rpc::access::Access;
 use tokio::sync::mpsc;
 
+use crate::Program;
 use crate::control_loop::{End, LoopEvent, SIGN_OF_LIFE_INTERVAL, failure};
-use crate::{Program, certificates, member_record};
+use crate::upkeep::{certificates, member_record};
 
 /// The response to a command is sent before the agent ends.
 const ANSWER_TIME: Duration = Duration::from_millis(200);

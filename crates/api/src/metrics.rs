@@ -247,7 +247,7 @@ mod tests {
     #[test]
     fn each_new_outage_in_the_log_is_counted_once() {
         use howdah_core::cluster::command::RecordOutage;
-        use howdah_core::cluster::journal::{OutageCause, Term};
+        use howdah_core::cluster::history::journal::{OutageCause, Term};
         let mut state = ClusterState::default();
         for index in [5, 8] {
             let (began, cause, to) =

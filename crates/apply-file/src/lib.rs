@@ -9,21 +9,20 @@ mod source;
 mod steps;
 
 use std::path::PathBuf;
-
 use std::time::Duration;
 
 use howdah_config::desired::Desired;
-use howdah_core::cluster::applying::Stage;
+use howdah_core::cluster::activity::applying::Stage;
 use howdah_core::status::{ClusterView, Detector, FileFacts};
 use howdah_core::text::{Diagnostic, clip};
 use howdah_core::{Problem, WallTime};
 use howdah_node::{NodeHandle, clock};
-use plan::Obstacle;
-pub use source::{CHART_FILE, Source};
-use steps::Steps;
 use tokio::time::Instant;
 
 use crate::kubernetes::release::{Release, WantedVersion};
+use plan::Obstacle;
+pub use source::{CHART_FILE, Source};
+use steps::Steps;
 
 /// How often the file is read.
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_config::desired::Desired;
+use howdah_core::cluster::activity::applying::{Changes, Stage};
+use howdah_core::cluster::activity::sequence::Kind;
 use howdah_core::cluster::activity::{Answer, Request};
-use howdah_core::cluster::applying::{Changes, Stage};
-use howdah_core::cluster::sequence::Kind;
 use howdah_core::cluster::upgrade::WayBack;
 use howdah_core::forecast::first_unmet;
 use howdah_core::message::ProblemCode;

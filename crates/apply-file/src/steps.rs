@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use howdah_config::cluster::{self, Change};
 use howdah_config::desired::Desired;
-use howdah_core::cluster::applying::Stage;
+use howdah_core::cluster::activity::applying::Stage;
 use howdah_core::cluster::operation::OperationError;
 use howdah_core::cluster::upgrade::UpgradeConflict;
 use howdah_core::forecast::first_unmet;

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command, CommandFactory};
 use howdah_core::Epoch;
-use howdah_core::cluster::journal::Severity;
+use howdah_core::cluster::history::journal::Severity;
 use howdah_core::cluster::operation::Success;
 use howdah_core::forecast::{Found, Precondition};
 use howdah_core::progress::Step;
@@ -17,7 +17,6 @@ use howdah_rpc::control::{
 use serde::Serialize;
 
 use crate::args::Format;
-use crate::commands::Cli;
 use crate::commands::config::Verdict;
 use crate::commands::config::explain::View;
 use crate::commands::doctor::DoctorView;
@@ -26,15 +25,13 @@ use crate::commands::edit_config::EditView;
 use crate::commands::init::InitView;
 use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
-use crate::commands::{apply, member, recover};
+use crate::commands::{Cli, apply, member, recover};
 use crate::output::backups::{BackupsView, PlanView};
 use crate::output::changes::{EventView, ExplainView};
 use crate::output::doctor::ProblemView;
-use crate::output::history;
 use crate::output::progress::OperationView;
-use crate::output::render;
-use crate::output::settings;
 use crate::output::status::StatusView;
+use crate::output::{history, render, settings};
 
 const HEAD: &str = "# Command line
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use howdah_core::cluster::command::{FoundGroup, RetireNode};
-use howdah_core::cluster::format1::TYPED_FACTS;
+use howdah_core::cluster::history::format1::TYPED_FACTS;
 use howdah_core::cluster::membership::JoinRefusal;
 use howdah_core::cluster::voters::{self, Contact, Node, Step};
 use howdah_core::text::Diagnostic;

@@ -1,8 +1,8 @@
 //! What a client receives while an operation is carried out.
 
 use crate::cluster::Event;
+use crate::cluster::activity::sequence::{self, Task};
 use crate::cluster::operation::{OperationError, Success};
-use crate::cluster::sequence::{self, Task};
 use crate::forecast::Check;
 use crate::ids::{Epoch, MemberName};
 use crate::status::{CopyProgress, MemberState};

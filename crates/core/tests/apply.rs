@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use howdah_core::cluster::applying::{Changes, Stage};
+use howdah_core::cluster::activity::applying::{Changes, Stage};
 use howdah_core::cluster::command::{BeginApply, ChangeSettings, RemoveMember};
 use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::operation::{Operation, OperationError, WaitingFor};

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use howdah_core::cluster::Unfit;
+use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
 use howdah_core::cluster::backup::schedule::{Standby, runner};
-use howdah_core::cluster::fitness::Findings;
-use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::election::fitness::Findings;
 use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::procedure::{CurrentStep, Next, Runner};
 use howdah_core::status::{AgentFacts, OwnSettings, OwnValue, SettingSource};

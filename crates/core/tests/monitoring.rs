@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::cluster::command::{Failover, RecordOutage, RecordPresence};
-use howdah_core::cluster::journal::{DrillKind, KEPT_AT_MOST, OutageCause, OutageLoss};
+use howdah_core::cluster::history::journal::{DrillKind, KEPT_AT_MOST, OutageCause, OutageLoss};
 use howdah_core::status::{
     AgentFacts, DelayWatch, LocalEvidence, MemberState, OutageWatch, Reported, WalClock,
 };

@@ -1,7 +1,7 @@
 //! Each kind of procedure survives an interruption at each of its actions and proposals.
 
+use howdah_core::cluster::activity::sequence::{Kind, Sequence, Start, Step, Task};
 use howdah_core::cluster::command::{BeginSequence, BeginStep, EndStep, ExtendSequence};
-use howdah_core::cluster::sequence::{Kind, Sequence, Start, Step, Task};
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::procedure::{CurrentStep, Runner};
 use howdah_core::status::CopyProgress;

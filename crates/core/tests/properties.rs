@@ -189,7 +189,7 @@ impl World {
                 renewals: record.renewals,
                 holder: name(proposer),
                 wal_lsn: unusual.then_some(Lsn(bytes)),
-                reason: howdah_core::cluster::event::ReleaseReason::Stopping,
+                reason: howdah_core::cluster::history::event::ReleaseReason::Stopping,
                 at: AT,
             }),
             _ => Command::from(OpenElection {

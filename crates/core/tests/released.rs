@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use howdah_core::cluster::activity::{applying, job, schedule, sequence};
 use howdah_core::cluster::command::{self, MembersTooOld, UpsertMember};
-use howdah_core::cluster::{
-    applying, backup, eligibility, event, incident, job, journal, lineage, membership, operation,
-    record, schedule, sequence, sync, upgrade,
-};
+use howdah_core::cluster::election::eligibility;
+use howdah_core::cluster::history::{event, incident, journal};
+use howdah_core::cluster::{backup, lineage, membership, operation, record, sync, upgrade};
 use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, Versioned};
 use howdah_core::{
     ClusterState, Command, EventDetail, FEATURE_LEVEL, Member, Outcome, Rejection, WallTime,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::cluster::command::{RecordIncident, RecordPresence};
-use howdah_core::cluster::event::EventDetail;
-use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::history::event::EventDetail;
+use howdah_core::cluster::history::incident::Incident;
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, ClusterState, Command, Problem, WallTime, level};

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::history::incident::Incident;
 use howdah_core::status::{ClientHistory, ClusterView, Detector, FileFacts, clock_problem};
 use howdah_core::{EventDetail, MemberName, Problem, WallTime};
 use parking_lot::Mutex;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::journal::{NotifiedProblem, Severity};
+use howdah_core::cluster::history::journal::{NotifiedProblem, Severity};
 use howdah_core::message::ProblemCode;
 use howdah_core::report::{ClusterReport, ProblemReport};
 use howdah_core::status::ClusterView;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::journal::{DrillKind, OutageCause};
+use howdah_core::cluster::history::journal::{DrillKind, OutageCause};
 use howdah_core::report::Level;
 use howdah_core::status::ClusterView;
 use howdah_core::text::plain;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use howdah_config::WebhookFormat;
-use howdah_core::cluster::journal::Severity;
+use howdah_core::cluster::history::journal::Severity;
 use howdah_core::report::Level;
 use howdah_core::{MemberName, WallTime, millis};
 use howdah_node::clock::rfc3339;

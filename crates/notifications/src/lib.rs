@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use howdah_config::{Webhook, WebhookFormat};
 use howdah_core::cluster::command::RecordNotification;
-use howdah_core::cluster::journal::{NotifiedProblem, Severity};
+use howdah_core::cluster::history::journal::{NotifiedProblem, Severity};
 use howdah_core::report::Level;
 use howdah_core::status::Detector;
 use howdah_core::text::Diagnostic;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_core::cluster::command::RecordNotification;
-use howdah_core::cluster::journal::{NotifiedProblem, Severity};
+use howdah_core::cluster::history::journal::{NotifiedProblem, Severity};
 use howdah_core::level::V0_4_0;
 use howdah_core::message::ProblemCode;
 use howdah_core::report::{ClusterReport, Level, ProblemReport};

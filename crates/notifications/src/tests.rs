@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use howdah_config::WebhookFormat;
 use howdah_core::cluster::backup::BackupProblem;
-use howdah_core::cluster::journal::OutageCause;
+use howdah_core::cluster::history::journal::OutageCause;
 use howdah_core::report::Level;
 use howdah_core::status::Reported;
 use howdah_core::{MemberName, Problem, WallTime};

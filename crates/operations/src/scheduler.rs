@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Plan, Scheduled};
 use howdah_core::cluster::command::Unschedule;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
-use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
 use howdah_core::forecast::uncopied_slots;
 use howdah_core::status::{ClusterView, Detector, ProblemStore as _};
 use howdah_core::{MemberName, Problem, level};

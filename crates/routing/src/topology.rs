@@ -204,7 +204,7 @@ mod tests {
     use std::collections::{BTreeMap, VecDeque};
     use std::sync::Arc;
 
-    use howdah_core::cluster::event::ChangeReason;
+    use howdah_core::cluster::history::event::ChangeReason;
     use howdah_core::status::{ProxyReport, RaftStatus, ReceivedStatus, Reported};
     use howdah_core::{Change, LeaseState, Lsn, Member, Position, WallTime};
 

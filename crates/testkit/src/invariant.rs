@@ -2,8 +2,8 @@
 //!
 //! The golden scripts, the simulation, the model checker and the property tests check them after each command.
 
-use howdah_core::cluster::event::CancelReason;
-use howdah_core::cluster::format1::TYPED_FACTS;
+use howdah_core::cluster::history::event::CancelReason;
+use howdah_core::cluster::history::format1::TYPED_FACTS;
 use howdah_core::{ClusterState, EventDetail, LeaseState, Timeline};
 use serde_json::Value;
 
@@ -102,8 +102,8 @@ fn collect_sentences(value: &Value, found: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::cluster::event::Event;
-    use howdah_core::cluster::format1::Format1Text;
+    use howdah_core::cluster::history::event::Event;
+    use howdah_core::cluster::history::format1::Format1Text;
     use howdah_core::{Epoch, EventKind, MemberName, WallTime};
 
     use super::*;

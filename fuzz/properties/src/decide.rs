@@ -1,11 +1,10 @@
 //! Decisions of a member, which depend on its own state and on the status of the others.
 
 use std::collections::BTreeMap;
-
 use std::time::Duration;
 
-use howdah_core::cluster::event::ReleaseReason;
-use howdah_core::cluster::job::Job;
+use howdah_core::cluster::activity::job::Job;
+use howdah_core::cluster::history::event::ReleaseReason;
 use howdah_core::cluster::sync::{CommitQuorum, Standby};
 use howdah_core::member::cascade::WalSource;
 use howdah_core::member::checkpoints::{Checkpoints, Round, Running};
@@ -127,7 +126,7 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
         },
         local: local(draw, situation),
         peers,
-        support: howdah_core::cluster::support::SupportReport {
+        support: howdah_core::cluster::election::support::SupportReport {
             is_late: draw.flag(),
             ..Default::default()
         },

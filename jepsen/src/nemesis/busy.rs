@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use howdah_tests::queries::{PREPARE, start_report, start_stuck_query};
+use howdah_tests::clients::queries::{PREPARE, start_report, start_stuck_query};
 
 use super::injection::{candidate, switchover};
 use super::{Environment, Nemesis};

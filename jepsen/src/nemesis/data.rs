@@ -1,14 +1,14 @@
 //! Faults of disks and directories.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Context, Result};
 use howdah_tests::member::copy;
+use howdah_tests::programs::manager;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Machine, Member, manager};
+use howdah_tests::{Cluster, Machine, Member};
 use nix::sys::signal::Signal;
 
 use super::{Environment, Nemesis, SHORT};

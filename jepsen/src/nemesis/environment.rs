@@ -66,7 +66,7 @@ impl System for Environment<'_> {
         self.cluster.wait_for_voters().await?;
         if self.has_consumer {
             self.cluster.settle_quietly().await?;
-            howdah_tests::subscriber::wait_for_copies(self.cluster).await?;
+            howdah_tests::clients::subscriber::wait_for_copies(self.cluster).await?;
         }
         let leader = self.cluster.settle_quietly().await?;
         ensure!(

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use howdah_rpc::control::RestartRequest;
-use howdah_tests::fault::suspend;
+use howdah_tests::faults::fault::suspend;
 use howdah_tests::seeded_rng::SeededRng;
 use howdah_tests::{Cluster, Fault, Member, wait_up_to};
 

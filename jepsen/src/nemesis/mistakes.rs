@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use howdah_tests::cluster::printed;
-use howdah_tests::net;
+use howdah_tests::programs::manager;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, manager, wait_up_to};
+use howdah_tests::{Cluster, net, wait_up_to};
 
 use super::{Environment, Nemesis, RECOVERY_LIMIT, SHORT, data, membership};
 

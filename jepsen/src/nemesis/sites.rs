@@ -4,10 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use howdah_tests::Cluster;
 use howdah_tests::cluster::printed;
+use howdah_tests::faults::slow_link;
 use howdah_tests::net::{Blackhole, Net};
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, slow_link};
 
 use super::{Environment, Nemesis, membership};
 

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
+use howdah_tests::clients::subscriber::{self, Subscriber};
+use howdah_tests::clients::writer::{Writer, longest_gap};
 use howdah_tests::cluster::{PASSWORD, printed};
 use howdah_tests::net::{self, Net};
 use howdah_tests::patroni::{Node, Patroni, SUPERUSER_PASSWORD};
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::subscriber::{self, Subscriber};
-use howdah_tests::writer::{Writer, longest_gap};
 use howdah_tests::{Cluster, Options, wait_up_to};
 use nix::sys::signal::Signal;
 use tokio::task::JoinHandle;

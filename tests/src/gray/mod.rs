@@ -16,9 +16,10 @@ use nix::unistd::Pid;
 pub use self::clients::{Clients, TABLE};
 pub use self::volumes::{Contents, Volumes};
 use crate::cluster::{Cluster, printed};
+use crate::faults::volume;
 use crate::process::{process_tree, tree_pids};
+use crate::programs::manager;
 use crate::test_env::TestEnv;
-use crate::{manager, volume};
 
 /// Parts of the titles of the processes that both roles have. The empty one stands for the postmaster.
 const OF_ALL: [&str; 5] = ["", "checkpointer", "background writer", "logger", "postgres [local]"];

@@ -6,7 +6,7 @@ use std::os::unix::fs::chown;
 use anyhow::{Context, Result};
 
 use crate::cluster::Cluster;
-use crate::volume::Volume;
+use crate::faults::volume::Volume;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Contents {

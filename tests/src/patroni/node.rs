@@ -14,11 +14,11 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::{RECOVERY_LIMIT, program};
+use crate::clients::rest::{self, Request};
 use crate::cluster::printed;
 use crate::member::Member;
 use crate::net;
 use crate::process::{KillOnDrop, all_processes, tree_pids};
-use crate::rest::{self, Request};
 use crate::test_env::TestEnv;
 
 pub const SUPERUSER_PASSWORD: &str = "superuser-for-tests-only";

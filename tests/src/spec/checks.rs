@@ -4,8 +4,8 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::Run;
 use crate::Member;
+use crate::clients::rest::{self, Request};
 use crate::cluster::printed;
-use crate::rest::{self, Request};
 
 /// `expected` is a part of the text, or `not` and something that it must not contain.
 fn contains(text: &str, expected: &str) -> Result<()> {

@@ -1,7 +1,7 @@
 //! A warning must mean something, so a healthy cluster logs none.
 
 use anyhow::{Result, ensure};
-use howdah_tests::pgbench::Pgbench;
+use howdah_tests::clients::pgbench::Pgbench;
 use howdah_tests::seeded_rng::number;
 use tokio::time::{Duration, Instant};
 

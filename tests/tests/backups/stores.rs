@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, S3, SECRET, backed_up};
-use howdah_tests::volume::Volume;
+use howdah_tests::faults::volume::Volume;
 use howdah_tests::{Cluster, Options};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

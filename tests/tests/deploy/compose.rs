@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::proxy_clients::{check_rows, longest_gaps, session};
+use howdah_tests::clients::proxy_clients::{check_rows, longest_gaps, session};
 use howdah_tests::{ProxyClients, check_speed};
 use tokio_postgres::Config;
 
@@ -283,7 +283,7 @@ async fn major_upgrade() -> Result<()> {
     it.until_all_stream("n1").await?;
     let attempts = clients.finish().await;
     check_rows(&it.client, &attempts).await?;
-    let refused = howdah_tests::proxy_clients::unjustified_errors(&attempts, pause);
+    let refused = howdah_tests::clients::proxy_clients::unjustified_errors(&attempts, pause);
     ensure!(refused.is_empty(), "connections were refused: {refused:?}");
     let sql = "SELECT current_setting('server_version_num')::int / 10000 = 17
         AND (SELECT count(*) = 1 FROM words WHERE md5 LIKE '%c4ca4238a0b%')

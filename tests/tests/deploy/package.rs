@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use howdah_tests::net::Net;
-use howdah_tests::systemd_machine::SystemdMachine;
+use howdah_tests::programs::systemd_machine::SystemdMachine;
 
 use super::Shell;
 

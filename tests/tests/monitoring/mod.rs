@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use howdah_tests::clients::rest;
 use howdah_tests::cluster::printed;
 use howdah_tests::test_env::wait_for;
-use howdah_tests::{Cluster, Member, rest};
+use howdah_tests::{Cluster, Member};
 use serde_json::Value;
 
 fn in_repository(path: &str) -> PathBuf {

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{wait_for_ack_after, wait_for_acks};
+use howdah_tests::clients::rest::metric;
+use howdah_tests::clients::writer::{Writer, longest_gap};
 use howdah_tests::net::Net;
-use howdah_tests::rest::metric;
 use howdah_tests::test_env::{judges_speed, wait_for};
-use howdah_tests::writer::{Writer, longest_gap};
 use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use howdah_tests::separate_proxy::SeparateProxy;
+use howdah_tests::programs::separate_proxy::SeparateProxy;
 use howdah_tests::test_env::TestEnv;
 use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;

@@ -4,8 +4,9 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result, ensure};
+use howdah_tests::clients::rest;
 use howdah_tests::cluster::printed;
-use howdah_tests::{Cluster, Options, rest};
+use howdah_tests::{Cluster, Options};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

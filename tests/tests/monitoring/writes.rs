@@ -1,8 +1,8 @@
 //! A primary that admits clients, but refuses their writes.
 
 use anyhow::{Result, ensure};
+use howdah_tests::clients::rest::metric;
 use howdah_tests::cluster::printed;
-use howdah_tests::rest::metric;
 use howdah_tests::{Cluster, Options};
 
 use super::{json, until_shown};

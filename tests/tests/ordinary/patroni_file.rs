@@ -6,8 +6,8 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use howdah_pki::{Paths, Role};
+use howdah_tests::clients::rest::{self, Request};
 use howdah_tests::cluster::printed;
-use howdah_tests::rest::{self, Request};
 use howdah_tests::{Cluster, Member, Options, keys, wait_for};
 
 use super::superuser_gets;

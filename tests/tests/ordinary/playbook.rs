@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use howdah_tests::checks::{check_nothing_lost, start_writer, wait_for_ack_after};
-use howdah_tests::writer::longest_gap;
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;
 

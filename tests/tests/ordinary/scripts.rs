@@ -6,9 +6,10 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use howdah_tests::clients::rest;
 use howdah_tests::cluster::printed;
 use howdah_tests::net::Net;
-use howdah_tests::{Cluster, Member, Options, rest, wait_for};
+use howdah_tests::{Cluster, Member, Options, wait_for};
 use nix::sys::signal::Signal;
 
 use super::patroni_file::was_called;

@@ -7,8 +7,8 @@ use howdah_tests::checks::{
     LeadershipSnapshot, check_single_writer, check_uninterrupted_writes, lost, start_writer,
     wait_for_ack_after,
 };
+use howdah_tests::clients::rest::{self, Request};
 use howdah_tests::cluster::printed;
-use howdah_tests::rest::{self, Request};
 use howdah_tests::{Cluster, Options, wait_for};
 use serde_json::Value;
 

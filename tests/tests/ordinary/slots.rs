@@ -1,7 +1,7 @@
 //! Permanent replication slots, and WAL from the archive.
 
 use anyhow::{Result, ensure};
-use howdah_tests::subscriber::{self, Subscriber};
+use howdah_tests::clients::subscriber::{self, Subscriber};
 use howdah_tests::{Cluster, Member, Options, wait_for};
 
 use super::{edit_config, refusal, superuser_gets};

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{start_writer, wait_for_ack_after};
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::writer::longest_gap;
 use howdah_tests::{Cluster, Disks, Member, Options, check_speed, wait_for};
 use nix::sys::signal::Signal;
 

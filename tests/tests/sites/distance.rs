@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use howdah_tests::checks::{start_writer, supported_leader, wait_for_acks, wait_for_acks_by};
-use howdah_tests::writer::longest_gap;
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::{Cluster, Writer, check_speed, wait_for};
 
 use super::{DR, ROUND_TRIP, is_long_run, prepare, wait_for_voters};

@@ -11,14 +11,14 @@ use anyhow::{Result, ensure};
 use howdah_tests::checks::{
     check_single_writer, lost, start_writer, wait_for_ack_after, wait_for_acks_by,
 };
-use howdah_tests::cluster::printed;
-use howdah_tests::net::{Blackhole, Net};
-use howdah_tests::proxy_clients::{
+use howdah_tests::clients::proxy_clients::{
     ProxyClients, check_rows, connection_errors, longest_gaps, read_only_config, read_write_config,
     session,
 };
-use howdah_tests::slow_link::Distance;
-use howdah_tests::{Cluster, Options, ask, check_speed, slow_link, wait_for};
+use howdah_tests::cluster::printed;
+use howdah_tests::faults::slow_link::{self, Distance};
+use howdah_tests::net::{Blackhole, Net};
+use howdah_tests::{Cluster, Options, ask, check_speed, wait_for};
 
 const MAIN: Range<usize> = 0..3;
 const DR: Range<usize> = 3..5;
@@ -109,9 +109,12 @@ async fn the_second_site_only_follows(cluster: &Cluster) -> Result<()> {
     })
     .await?;
     wait_for("the members of the second site are ready", || async {
-        let (code, text) =
-            howdah_tests::rest::send(&cluster.members[4], None, howdah_tests::rest::get("/ready"))
-                .await?;
+        let (code, text) = howdah_tests::clients::rest::send(
+            &cluster.members[4],
+            None,
+            howdah_tests::clients::rest::get("/ready"),
+        )
+        .await?;
         ensure!(code == 200, "{text}");
         Ok(())
     })
@@ -187,7 +190,7 @@ async fn a_site_without_wal_is_behind(cluster: &Cluster, net: &Net) -> Result<()
     streams.iter().try_for_each(|packets| net.cut(packets))?;
     leader.psql("INSERT INTO t VALUES (-2)")?;
     wait_for("the lag grows", || async {
-        let lag = howdah_tests::rest::metric(leader, "howdah_site_lag_seconds").await?;
+        let lag = howdah_tests::clients::rest::metric(leader, "howdah_site_lag_seconds").await?;
         ensure!(lag >= 3.0, "{lag}");
         Ok(())
     })

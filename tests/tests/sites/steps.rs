@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::checks::{check_nothing_lost, start_writer, turns, wait_for_ack_after};
+use howdah_tests::clients::writer::longest_gap;
 use howdah_tests::cluster::printed;
-use howdah_tests::failpoint::Failpoint;
+use howdah_tests::faults::failpoint::Failpoint;
 use howdah_tests::net::Net;
-use howdah_tests::writer::longest_gap;
 use howdah_tests::{Ack, Cluster, wait_for};
 
 use super::{DR, MAIN, is_long_run, link, move_to, prepare, wait_for_voters};

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use howdah_tests::checks::{check_nothing_lost, start_writer, wait_for_ack_after};
-use howdah_tests::failpoint::Failpoint;
+use howdah_tests::faults::failpoint::Failpoint;
 use howdah_tests::{Cluster, Options, versions};
 
 use super::{expect, no_stage_remains};

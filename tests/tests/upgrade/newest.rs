@@ -3,8 +3,8 @@
 use anyhow::{Result, ensure};
 use howdah_pgdata::versions::NEWEST;
 use howdah_tests::backups::{self, NEW_PGBACKREST, PGBACKREST, backed_up};
+use howdah_tests::clients::subscriber::{self, Subscriber};
 use howdah_tests::cluster::printed;
-use howdah_tests::subscriber::{self, Subscriber};
 use howdah_tests::{Cluster, Disks, Member, Options, ask, heavy, versions};
 
 use super::{

@@ -1,8 +1,8 @@
 //! Records in the replicated log what has happened to the local PostgreSQL, for `howdah events`.
 
 use howdah_core::Action;
-use howdah_core::cluster::incident::Incident;
-use howdah_core::cluster::job::Job;
+use howdah_core::cluster::activity::job::Job;
+use howdah_core::cluster::history::incident::Incident;
 use howdah_core::text::Diagnostic;
 use howdah_node::clock;
 

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_consensus::{Apart, Applied, Fatal};
-use howdah_core::cluster::incident::Incident;
-use howdah_core::cluster::job::Job;
+use howdah_core::cluster::activity::job::Job;
+use howdah_core::cluster::history::incident::Incident;
 use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
 use howdah_core::status::{DelayWatch, Detector, OutageWatch};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use howdah_api::metrics::LocalFacts;
 use howdah_config::{is_public_parameter, shown_change};
-use howdah_core::cluster::job::Job;
+use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::standby_cluster::Risk;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::status::{

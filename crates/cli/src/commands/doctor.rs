@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use howdah_config::{Config, ConfigError, common, default_path};
 use howdah_core::Problem;
-use howdah_core::cluster::journal::Severity;
+use howdah_core::cluster::history::journal::Severity;
 use howdah_core::report::{AppliedLog, ClusterReport, Summary, different_states};
 use howdah_core::status::MemberReport;
 use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};

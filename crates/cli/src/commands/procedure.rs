@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::sequence::{Sequence, Step};
+use howdah_core::cluster::activity::sequence::{Sequence, Step};
 use howdah_core::progress::{Ending, Progress};
 use howdah_core::report::ClusterReport;
 use howdah_core::text::list;

@@ -5,7 +5,7 @@ mod by_client;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
 use howdah_core::level::V0_4_0;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberState, RestartConditions, RestartOrder};

@@ -1,7 +1,7 @@
 //! Output of `doctor`.
 
 use howdah_core::Problem;
-use howdah_core::cluster::journal::Severity;
+use howdah_core::cluster::history::journal::Severity;
 use howdah_core::report::ProblemReport;
 use serde::Serialize;
 

@@ -77,7 +77,7 @@ pub struct Config {
     pub postgresql: PostgresqlConfig,
     pub backup: Option<backup::BackupConfig>,
     pub webhook: Option<Webhook>,
-    pub drills: Vec<(howdah_core::cluster::journal::DrillKind, backup::Schedule)>,
+    pub drills: Vec<(howdah_core::cluster::history::journal::DrillKind, backup::Schedule)>,
     pub bootstrap: BootstrapConfig,
     pub tags: Tags,
     /// If root has started howdah, the agent and PostgreSQL run as this OS user.

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use howdah_core::cluster::journal::DrillKind;
+use howdah_core::cluster::history::journal::DrillKind;
 use howdah_core::report::Level;
 
 use super::backup::Schedule;

@@ -4,11 +4,10 @@
 //! state (JSON) and a CRC-32. A file whose name ends with `.tmp` is incomplete, and is removed when the store is
 //! opened. All other files are complete and durable.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use howdah_core::cluster::format1::TYPED_FACTS;
+use howdah_core::cluster::history::format1::TYPED_FACTS;
 use howdah_os::files::replace;
 use openraft::Snapshot as RaftSnapshot;
 
@@ -16,7 +15,7 @@ use super::format::SnapshotMetaForm;
 use crate::types::{Snapshot, SnapshotMeta};
 
 const MAGIC: &[u8; 8] = b"HWDHSNAP";
-/// The state contains reasons and events as sentences, as in version 0.1.0; see `howdah_core::cluster::format1`.
+/// The state contains reasons and events as sentences, as in version 0.1.0; see `howdah_core::cluster::history::format1`.
 const FORMAT_SENTENCES: u32 = 1;
 /// The state contains reasons and events as typed facts. Version 0.1.0 reports this format as newer, not as damaged.
 const FORMAT: u32 = 2;

@@ -7,10 +7,9 @@ mod harness;
 use std::path::Path;
 use std::time::Duration;
 
-use harness::{Member, TIMEOUT, leader, members, renewal, wait_for, wait_for_group};
 use howdah_consensus::{Fatal, ProposeError, Proposed};
 use howdah_core::cluster::command::{MembersTooOld, RecordIncident, RetireNode, UpsertMember};
-use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::history::incident::Incident;
 use howdah_core::cluster::membership::JoinRefusal;
 use howdah_core::text::Diagnostic;
 use howdah_core::{Command, NodeId, Outcome, WallTime};
@@ -18,6 +17,8 @@ use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, JoinRequest, JoinResponse};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng};
+
+use harness::{Member, TIMEOUT, leader, members, renewal, wait_for, wait_for_group};
 
 fn ids(members: &[Member]) -> Vec<NodeId> {
     members.iter().map(|member| member.status().node_id).collect()

@@ -6,9 +6,9 @@
 //! Members of two releases can apply the same log. If a changed rule gives another result than in the previous release,
 //! it must therefore apply only from a new feature level on ([`crate::level`]).
 
+use super::election::protection::Protection;
+use super::history::event::{ChangeReason, EventDetail};
 use crate::cluster::command::{Command, Counter, Outcome, Rejection};
-use crate::cluster::event::{ChangeReason, EventDetail};
-use crate::cluster::protection::Protection;
 use crate::cluster::sync::Standby;
 use crate::cluster::{Change, ChangeKind, ClusterState, LeaderRecord, LeaseState, SyncState};
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, Nonce, Timeline, WallTime};

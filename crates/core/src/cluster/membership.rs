@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::protection::Protection;
+use super::election::protection::Protection;
 use crate::cluster::{Bootstrap, ClusterState, Member};
 use crate::ids::{MemberName, NodeId};
 use crate::level::levels;

@@ -1,11 +1,11 @@
-//! The part of a member's status that decisions use. [`super::eligibility`] judges a candidate by it.
+//! The part of a member's status that decisions use. [`super::election::eligibility`] judges a candidate by it.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::election::eligibility::backlog_steps;
 use crate::cluster::election::fetch::ArchiveAnswer;
-use crate::cluster::eligibility::backlog_steps;
 use crate::cluster::sync::Standby;
 use crate::ids::{DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position};
 use crate::timings::Timings;

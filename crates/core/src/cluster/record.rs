@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::event::ChangeReason;
-use crate::cluster::format1::HasTextForm;
+use super::history::event::ChangeReason;
+use super::history::format1::HasTextForm;
 use crate::cluster::{Ineligible, LogPosition, Tags};
 use crate::ids::{
     DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Nonce, Position, Timeline,
@@ -76,7 +76,7 @@ pub struct LeaderRecord {
     pub node_replaced: bool,
     /// If this is set, an election can open before the lease has expired.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub support: Option<crate::cluster::support::Support>,
+    pub support: Option<crate::cluster::election::support::Support>,
 }
 
 /// Why an election was opened.
@@ -142,7 +142,7 @@ pub struct Ballot {
     /// After a promotion by hand: the end of the WAL that `position` leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written_to: Option<Lsn>,
-    /// How much the member must replay before it can be promoted; see [`backlog_steps`](crate::cluster::eligibility::backlog_steps).
+    /// How much the member must replay before it can be promoted; see [`backlog_steps`](crate::cluster::election::eligibility::backlog_steps).
     #[serde(skip_serializing_if = "is_zero")]
     pub backlog: u64,
 }

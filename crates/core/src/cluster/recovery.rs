@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::election::protection::Protection;
 use crate::cluster::apply::Entry;
 use crate::cluster::backup::Backups;
 use crate::cluster::membership::MembershipRefusal;
-use crate::cluster::protection::Protection;
 use crate::cluster::succession::{Founder, LastEntry, Succession};
 use crate::cluster::sync::Standby;
 use crate::cluster::{ClusterState, EventDetail, FailoverRequest, LeaseState};

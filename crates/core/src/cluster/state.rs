@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::applying::Applying;
+use super::activity::applying::Applying;
+use super::activity::requested::Requested;
+use super::activity::schedule::Scheduled;
+use super::activity::sequence::Sequence;
+use super::history::format1::{self, TYPED_FACTS};
+use super::history::journal::Journal;
 use crate::cluster::backup::Backups;
-use crate::cluster::format1::{self, TYPED_FACTS};
-use crate::cluster::journal::Journal;
 use crate::cluster::membership::Membership;
 use crate::cluster::recovery::Recovery;
-use crate::cluster::requested::Requested;
-use crate::cluster::schedule::Scheduled;
-use crate::cluster::sequence::Sequence;
 use crate::cluster::settings_history::SettingsHistory;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::sync::{ElectionQuorum, Standby};
@@ -170,7 +170,7 @@ pub struct ClusterState {
     pub fenced: BTreeSet<MemberName>,
     /// Oldest first.
     pub changes: VecDeque<Change>,
-    /// The last epoch that ended with [`ReleaseReason::CannotServe`](super::event::ReleaseReason::CannotServe), and the number
+    /// The last epoch that ended with [`ReleaseReason::CannotServe`](super::history::event::ReleaseReason::CannotServe), and the number
     /// in that reason. Feature level 6.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub could_not_serve: Option<(Epoch, u32)>,

@@ -2,7 +2,7 @@
 
 use crate::cluster::activity::Activity;
 use crate::cluster::command::Rejection;
-use crate::cluster::eligibility::{Ineligible, Requirement};
+use crate::cluster::election::eligibility::{Ineligible, Requirement};
 use crate::cluster::{OperationError, Unfit};
 use crate::ids::MemberName;
 use crate::status::{LeftBehind, SettingDifferences};

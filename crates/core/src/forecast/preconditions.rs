@@ -3,12 +3,12 @@
 use super::{Check, Found, PossibleLoss, Precondition};
 use crate::cluster::activity::Request;
 use crate::cluster::backup::Task;
-use crate::cluster::eligibility::{
+use crate::cluster::election::eligibility::{
     Evidence, Ineligible, Requirement, backlog_steps, is_nearly_ready, preferred_candidate,
 };
-use crate::cluster::journal::DrillKind;
+use crate::cluster::election::protection::Protection;
+use crate::cluster::history::journal::DrillKind;
 use crate::cluster::operation::{OperationError, Unhealthy};
-use crate::cluster::protection::Protection;
 use crate::ids::MemberName;
 use crate::status::{ClusterView, LeftBehind, MemberReport, MemberState};
 

@@ -3,7 +3,7 @@
 use super::preconditions::{check, first_unmet};
 use super::{Check, Found, Precondition};
 use crate::cluster::activity::Request;
-use crate::cluster::applying::Changes;
+use crate::cluster::activity::applying::Changes;
 use crate::cluster::membership::MembershipRefusal;
 use crate::cluster::sites::SITE;
 use crate::cluster::{ClusterState, Member, OperationError, Tags, voters};

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::preconditions::check;
 use super::{Check, Found, PossibleLoss, Precondition};
-use crate::cluster::eligibility::Requirement;
+use crate::cluster::election::eligibility::Requirement;
+use crate::cluster::election::protection::Protection;
 use crate::cluster::operation::{OperationError, SiteRefusal};
-use crate::cluster::protection::Protection;
 use crate::ids::MemberName;
 use crate::status::{ClusterView, Problem};
 

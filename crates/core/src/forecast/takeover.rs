@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use crate::cluster::election::eligibility::{Evidence, why_ineligible};
+use crate::cluster::election::protection::Protection;
 use crate::cluster::election::{Count, count};
-use crate::cluster::eligibility::{Evidence, why_ineligible};
 use crate::cluster::peer::PeerData;
-use crate::cluster::protection::Protection;
 use crate::cluster::{Ballot, Election, Ineligible, OpenReason};
 use crate::ids::MemberName;
 use crate::status::ClusterView;

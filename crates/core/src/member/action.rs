@@ -21,7 +21,7 @@ pub enum Action {
         /// is proposed, the guard gets a deadline.
         paused: bool,
         /// The terms of support after this renewal. The guard enforces new ones before they are proposed.
-        support: Option<crate::cluster::support::Terms>,
+        support: Option<crate::cluster::election::support::Terms>,
     },
     /// Propose a command for the replicated log.
     Propose(Box<Command>),

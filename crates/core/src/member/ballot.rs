@@ -2,7 +2,7 @@
 
 use super::Member;
 use super::task::Found;
-use crate::cluster::eligibility::{Ineligible, backlog_steps};
+use crate::cluster::election::eligibility::{Ineligible, backlog_steps};
 use crate::cluster::{Ballot, Verdict};
 use crate::ids::{Epoch, Position};
 use crate::member::view::Replay;

@@ -1,7 +1,7 @@
 //! What a member knows of its WAL and tells the others, so that an election does not depend on one disk alone.
 
 use super::Member;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::ids::{Epoch, Lsn};
 use crate::member::view::{DataView, LocalView, PgView, Stopping};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Member;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::ids::{BootInstant, Epoch};
 use crate::member::view::{PgView, Replay};
 use crate::text::Diagnostic;

@@ -34,10 +34,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::ProposalKind;
-use crate::cluster::job::Job;
+use crate::cluster::election::support::SupportReport;
 use crate::cluster::peer::PeerView;
-use crate::cluster::support::SupportReport;
 use crate::cluster::{ClusterState, LeaderRecord};
 use crate::ids::{BootInstant, ClusterId, Epoch, MemberName, NodeId, Position};
 use crate::member::action::{Action, Decision};

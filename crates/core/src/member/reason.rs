@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::event::{AsyncReason, CancelReason, ReleaseReason};
-use crate::cluster::incident::{CloneCause, CopyReason, Incident};
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::history::event::{AsyncReason, CancelReason, ReleaseReason};
+use crate::cluster::history::incident::{CloneCause, CopyReason, Incident};
 use crate::cluster::sync::{CommitQuorum, ElectionQuorum};
 use crate::cluster::{OpenReason, Rejection};
 use crate::ids::{Epoch, MemberName, Position, Timeline};

@@ -4,7 +4,7 @@ use super::Member;
 use super::host::{Access, Request, Start, TaskId, Upstream};
 use super::identity::Change;
 use super::task::Step;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::ids::{Epoch, Lsn};
 use crate::member::cascade::WalSource;
 use crate::text::Diagnostic;

@@ -6,7 +6,7 @@ use super::host::{Request, ServerStatus};
 use super::task::Purpose;
 use super::{Identity, Member};
 use crate::cluster::Ballot;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::cluster::operation::LocalRefusal;
 use crate::cluster::peer::{PeerData, PeerFacts, PeerView, Restart};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Position, Timeline};

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 
 use super::host::{Request, Start, Upstream};
 use super::identity::Change;
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::ProposalKind;
-use crate::cluster::job::Job;
 use crate::cluster::{Ballot, Ineligible};
 use crate::ids::{BootInstant, DataId, Epoch, HistoryEntry, Lsn, MemberName, Position, Timeline};
 use crate::member::action::Action;

@@ -4,7 +4,7 @@ use super::Member;
 use super::host::{Answer, Request};
 use super::identity::Change;
 use super::task::Step;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::cluster::upgrade::Bundle;
 use crate::ids::{BootInstant, DataId, Epoch};
 use crate::member::view::ClusterData;

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoints::Checkpoints;
 use crate::cluster::ClusterState;
-use crate::cluster::event::ReleaseReason;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::peer::PeerView;
 use crate::cluster::sync::{CommitQuorum, Standby};
 use crate::ids::{
@@ -30,7 +30,7 @@ pub struct View<'a> {
     pub timings: Timings,
     pub agent: AgentView,
     pub lease: LeaseView,
-    pub support: crate::cluster::support::SupportReport,
+    pub support: crate::cluster::election::support::SupportReport,
     /// A renewal with new terms of support was attempted since the last applied one.
     pub has_offered_terms: bool,
     pub local: LocalView,

@@ -1,11 +1,11 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::{list, precise_duration};
-use crate::cluster::event::{
+use crate::cluster::history::event::{
     AsyncReason, CancelReason, ChangeReason, Choice, ChosenBy, Event, EventDetail, Quorum,
     ReleaseReason,
 };
-use crate::cluster::incident::{CopyReason, Incident};
+use crate::cluster::history::incident::{CopyReason, Incident};
 use crate::cluster::{Change, OpenReason};
 
 /// The new election quorum, as the continuation of a sentence.

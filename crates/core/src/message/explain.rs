@@ -1,8 +1,8 @@
 //! The answer to "why does this member lead?".
 
 use super::list;
-use crate::cluster::incident::Incident;
-use crate::cluster::protection::Protection;
+use crate::cluster::election::protection::Protection;
+use crate::cluster::history::incident::Incident;
 use crate::cluster::sync::Standby;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, LeaseState};
@@ -255,7 +255,7 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::cluster::event::{ChangeReason, EventDetail, ReleaseReason};
+    use crate::cluster::history::event::{ChangeReason, EventDetail, ReleaseReason};
     use crate::ids::{Lsn, Timeline};
 
     use super::*;

@@ -4,7 +4,7 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::units::joined;
 use super::{precise_duration, size};
-use crate::cluster::journal::{Drill, Outage, OutageCause, OutageLoss, WriteRefusal};
+use crate::cluster::history::journal::{Drill, Outage, OutageCause, OutageLoss, WriteRefusal};
 use crate::ids::MemberName;
 
 impl Outage {

@@ -24,6 +24,8 @@ mod switchover;
 mod units;
 mod upgrade;
 
+use crate::cluster::history::event::Quorum;
+use crate::text::{list, standbys};
 pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};
 pub(crate) use problem::{Description, describe};
 pub(crate) use procedure::steps_in_progress;
@@ -33,9 +35,6 @@ pub(crate) use status::{answers_as_other_node, no_status_for, without_last_stand
 pub use units::{duration, precise_duration, size};
 pub(crate) use units::{joined, seconds, sentence};
 pub(crate) use upgrade::upgrade_in_progress;
-
-use crate::cluster::event::Quorum;
-use crate::text::{list, standbys};
 
 /// The name in a principal of the audit log, such as `operator alice (token)`.
 pub(crate) fn user_name(who: &str) -> &str {

@@ -1,7 +1,7 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::{list, postgres_version, precise_duration};
-use crate::cluster::eligibility::Requirement;
+use crate::cluster::election::eligibility::Requirement;
 use crate::cluster::operation::{
     AuditResult, LocalRefusal, Operation, OperationError, Reloaded, RestartCondition, Success,
     Unchanged, WaitingFor,
@@ -332,7 +332,8 @@ impl Display for LocalRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::Busy(
-                job @ (crate::cluster::job::Job::Rewind | crate::cluster::job::Job::Clone),
+                job @ (crate::cluster::activity::job::Job::Rewind
+                | crate::cluster::activity::job::Job::Clone),
             ) => write!(
                 f,
                 "{job} is in progress; try again when it has ended; if it hangs, `howdah reinit` ends it after 10 s"

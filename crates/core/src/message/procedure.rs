@@ -3,8 +3,8 @@
 use std::fmt::{Display, Formatter, Result};
 
 use crate::cluster::ClusterState;
-use crate::cluster::applying::{Applying, Stage};
-use crate::cluster::sequence::{Kind, Step, Task};
+use crate::cluster::activity::applying::{Applying, Stage};
+use crate::cluster::activity::sequence::{Kind, Step, Task};
 
 impl Display for Kind {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

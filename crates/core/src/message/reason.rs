@@ -1,6 +1,6 @@
 use std::fmt::{Display, Formatter, Result};
 
-use crate::cluster::incident::CloneCause;
+use crate::cluster::history::incident::CloneCause;
 use crate::member::reason::Reason;
 use crate::text::Diagnostic;
 

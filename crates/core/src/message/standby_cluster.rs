@@ -71,7 +71,9 @@ fn utc_time(ms: u64) -> String {
 pub(crate) fn reason(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     match reason {
         Reason::CopiesSource(None) => f.write_str("copying the source's data"),
-        Reason::CopiesSource(Some(crate::cluster::incident::CloneCause::WalRemoved { from })) => {
+        Reason::CopiesSource(Some(crate::cluster::history::incident::CloneCause::WalRemoved {
+            from,
+        })) => {
             write!(f, "copying the source's data: it no longer has the WAL from {from}")
         }
         Reason::CopiesSource(Some(cause)) => write!(f, "copying the source's data: {cause}"),

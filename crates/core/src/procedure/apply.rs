@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::{Memory, Next, Procedure};
 use crate::cluster::activity::Request;
-use crate::cluster::applying::{Applying, Changes, Stage};
+use crate::cluster::activity::applying::{Applying, Changes, Stage};
+use crate::cluster::activity::sequence::Sequence;
 use crate::cluster::command::{AdvanceApply, BeginRemoval};
 use crate::cluster::operation::{OperationError, WaitingFor};
-use crate::cluster::sequence::Sequence;
 use crate::forecast::first_unmet;
 use crate::ids::{MemberName, WallTime};
 use crate::level::V0_5_0;

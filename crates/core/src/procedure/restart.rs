@@ -1,8 +1,8 @@
 //! The steps of restarts, and how a member's status shows that a restart has ended.
 
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::activity::sequence::{Kind, Sequence, Step, Task};
 use crate::cluster::operation::{OperationError, Success};
-use crate::cluster::sequence::{Kind, Sequence, Step, Task};
 use crate::ids::{MemberName, WallTime};
 use crate::status::{
     ClusterView, MemberReport, MemberState, MemberStatus, Problem, Reported, RestartOrder,

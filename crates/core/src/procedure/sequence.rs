@@ -1,4 +1,4 @@
-//! Carries out the steps of a [`Sequence`](crate::cluster::sequence::Sequence).
+//! Carries out the steps of a [`Sequence`](crate::cluster::activity::sequence::Sequence).
 //!
 //! Each step belongs to one member, which carries it out, and records its start and its result in the log. No member
 //! directs the others, so a sequence survives a change of leader. The other members only end a step whose member is too
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::tasks::{TaskAction, Turn, Verdict};
 use super::{Memory, Next, Procedure};
+use crate::cluster::activity::sequence::{Kind, Start, Step, StepResult, Task};
 use crate::cluster::command::{BeginStep, Command, EndStep, ExtendSequence};
-use crate::cluster::sequence::{Kind, Start, Step, StepResult, Task};
 use crate::cluster::{ClusterState, OperationError};
 use crate::ids::WallTime;
 use crate::status::ClusterView;

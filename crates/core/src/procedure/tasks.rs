@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::cluster::eligibility::is_nearly_ready;
+use crate::cluster::activity::schedule::MAX_DELAY_MS;
+use crate::cluster::activity::sequence::{Kind, Start, Step, StepResult, Task};
+use crate::cluster::election::eligibility::is_nearly_ready;
 use crate::cluster::operation::{LocalRefusal, OperationError, Success, WaitingFor};
-use crate::cluster::schedule::MAX_DELAY_MS;
-use crate::cluster::sequence::{Kind, Start, Step, StepResult, Task};
 use crate::cluster::{Ineligible, Unfit};
 use crate::forecast::{first_unmet, uncopied_slots};
 use crate::ids::{Epoch, Lsn, MemberName, WallTime};

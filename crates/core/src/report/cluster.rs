@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{ProblemReport, Summary};
-use crate::cluster::schedule::{Plan, Scheduled};
-use crate::cluster::sequence::Sequence;
+use crate::cluster::activity::schedule::{Plan, Scheduled};
+use crate::cluster::activity::sequence::Sequence;
 use crate::cluster::sync::CommitQuorum;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{LeaseState, SyncState, sites};

@@ -1,7 +1,7 @@
 //! Finds the problems of a cluster: those that its members report, and those that follow from its state.
 
 use super::{ClusterReport, Level};
-use crate::cluster::journal::Severity;
+use crate::cluster::history::journal::Severity;
 use crate::cluster::{NODE, ZONE};
 use crate::ids::MemberName;
 use crate::member::reason::Reason;

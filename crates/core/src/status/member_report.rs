@@ -7,7 +7,7 @@ use super::{
     ClusterView, CopyProgress, MemberFacts, MemberRole, MemberState, Problem, RaftRole, Readiness,
     ReplicationState, Reported,
 };
-use crate::cluster::eligibility::Restrictions;
+use crate::cluster::election::eligibility::Restrictions;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{Member, Tags};
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Timeline, WallTime};

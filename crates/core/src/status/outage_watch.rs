@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterView, MemberState, NotWritable, Reported};
 use crate::cluster::command::RecordOutage;
-use crate::cluster::journal::{OutageCause, Term};
+use crate::cluster::history::journal::{OutageCause, Term};
 use crate::ids::{BootInstant, Epoch, WallTime, millis};
 use crate::level::V0_6_0;
 

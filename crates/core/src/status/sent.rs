@@ -11,7 +11,7 @@ use super::{
     MemberFacts, MemberState, OpenOutage, PendingChange, Problem, Readiness, ReplicationState,
     Reported,
 };
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::cluster::peer::{PeerData, PeerFacts, PeerView};
 use crate::cluster::sync::Standby;
 use crate::ids::{

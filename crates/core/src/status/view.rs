@@ -9,7 +9,7 @@ use super::{
 };
 use crate::cluster::ClusterState;
 use crate::cluster::backup::Archive;
-use crate::cluster::journal::{OutageCause, WriteRefusal};
+use crate::cluster::history::journal::{OutageCause, WriteRefusal};
 use crate::cluster::operation::{OperationError, Success};
 use crate::cluster::peer::PeerView;
 use crate::cluster::sync::Standby;

@@ -9,7 +9,7 @@ pub mod promise;
 
 use std::collections::BTreeSet;
 
-use howdah_core::cluster::support::{SupportReport, Terms};
+use howdah_core::cluster::election::support::{SupportReport, Terms};
 use howdah_core::{BootInstant, ClusterState, Epoch, Incarnation, MemberName};
 
 use crate::wire::{Armed, Refusal};

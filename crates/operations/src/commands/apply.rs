@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::cluster::activity::Request;
-use howdah_core::cluster::applying::{Changes, Stage};
+use howdah_core::cluster::activity::applying::{Changes, Stage};
 use howdah_core::cluster::command::BeginApply;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::first_unmet;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::cluster::command::RecordDrill;
-use howdah_core::cluster::journal::{Drill, DrillKind, Term};
+use howdah_core::cluster::history::journal::{Drill, DrillKind, Term};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unhealthy, WaitingFor};
 use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::progress::Step;

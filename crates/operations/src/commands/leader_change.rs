@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::job::Job;
+use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::operation::{Success, WaitingFor};
 use howdah_core::progress::Progress;
 use howdah_core::status::ClusterView;

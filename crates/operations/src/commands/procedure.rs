@@ -1,8 +1,8 @@
 //! Begins or cancels a sequence. The members carry out its steps, and a client finds the results in the status.
 
+use howdah_core::cluster::activity::sequence::Sequence;
 use howdah_core::cluster::command::{BeginSequence, EndStep};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged};
-use howdah_core::cluster::sequence::Sequence;
 use howdah_core::level;
 use howdah_node::clock;
 use howdah_pki::Role;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::backup::progress::remaining_s;
-use howdah_core::cluster::job::Job;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::progress::Step;
 use howdah_core::status::{ClusterView, CopyProgress, MemberState, MemberStatus};

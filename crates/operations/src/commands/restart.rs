@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::incident::Incident;
+use howdah_core::cluster::history::incident::Incident;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::progress::Step;
 use howdah_core::status::{ClusterView, MemberState, RestartConditions};
 use howdah_core::{Event, EventDetail, MemberName, level};
-
 use howdah_node::Seen;
 use howdah_rpc::control::RestartRequest;
 

@@ -1,9 +1,9 @@
 //! Adds a switchover or a restart to the schedule, or cancels it.
 
 use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::schedule::{Plan, Scheduled};
 use howdah_core::cluster::command::{Schedule, Unschedule};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
-use howdah_core::cluster::schedule::{Plan, Scheduled};
 use howdah_core::status::{ClusterView, RestartConditions};
 use howdah_core::{ClusterState, MemberName, Rejection, WallTime, level};
 use howdah_node::clock;

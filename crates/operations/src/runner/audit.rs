@@ -5,14 +5,13 @@
 //! received it. If the receiving member fails during a command, the entry has no end.
 
 use howdah_consensus::ProposeError;
+use howdah_core::cluster::activity::requested::CHART_USER;
 use howdah_core::cluster::command::{BeginAudit, EndAudit};
 use howdah_core::cluster::operation::{AuditEnd, Operation, OperationError, Success};
-use howdah_core::cluster::requested::CHART_USER;
 use howdah_core::{Audit, Command};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock};
 use howdah_pki::Role;
-use howdah_rpc::access::Caller;
-use howdah_rpc::access::Principal;
+use howdah_rpc::access::{Caller, Principal};
 use tokio::time::Instant;
 
 /// The entry of a command that has not ended.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::cluster::activity::Request;
-use howdah_core::cluster::schedule::{MAX_DELAY_MS, Plan, Scheduled};
-use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
 use howdah_core::level::V0_4_0;
 use howdah_core::status::{ClusterView, MemberReport, RestartConditions, RestartOrder};
 use howdah_core::{MemberName, Operation, OperationError};

@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use howdah_core::cluster::journal::OutageCause;
+use howdah_core::cluster::history::journal::OutageCause;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::status::LocalEvidence;
 use howdah_core::{BootInstant, Lsn, MemberName, WallTime};

@@ -1,6 +1,6 @@
 //! What has happened: changes of leader, outages, drills, events, and the audit log.
 
-use howdah_core::cluster::journal::{Drill, Outage};
+use howdah_core::cluster::history::journal::{Drill, Outage};
 use howdah_core::{Audit, Change, ClusterState, Event, Verdict};
 
 use super::text_or_empty;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::journal::Severity;
+use howdah_core::cluster::history::journal::Severity;
 use howdah_core::report::{
     AppliedLog, ClusterReport, Level, ProblemReport, ScheduledOperation, Summary,
 };

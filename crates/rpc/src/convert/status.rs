@@ -217,7 +217,8 @@ mod tests {
     /// No field has its default value, so that a field that the conversion forgets is noticed.
     fn full_status() -> MemberStatus {
         let waiting = Reported::Known(WaitingCommits { missing: vec!["n2".into()] });
-        let (began, cause) = (WallTime(32), howdah_core::cluster::journal::OutageCause::ServerHung);
+        let (began, cause) =
+            (WallTime(32), howdah_core::cluster::history::journal::OutageCause::ServerHung);
         MemberStatus {
             outage: Some(OpenOutage {
                 began,

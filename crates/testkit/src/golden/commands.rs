@@ -9,7 +9,7 @@ use howdah_core::cluster::command::{
     FoundGroup, GrantBootstrap, OpenElection, Reclaim, RecordTimeline, Release, Renew,
     RequestSwitchover, RetireNode, SetFence, SetPause, TransferLease, UpsertMember,
 };
-use howdah_core::cluster::event::{AsyncReason, CancelReason, ReleaseReason};
+use howdah_core::cluster::history::event::{AsyncReason, CancelReason, ReleaseReason};
 use howdah_core::cluster::record::{Ballot, Member};
 use howdah_core::cluster::sites::SITE;
 use howdah_core::cluster::sync::choose::Mode;

@@ -8,7 +8,7 @@ use howdah_core::member::host::Event;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{BootInstant, Command, DataId, Incarnation, MemberName, WallTime};
 
-use super::host::{Disk, Machine, Report};
+use super::machine::host::{Disk, Machine, Report};
 use super::{STEP, Sim};
 
 /// The number of faults and operators' requests, some of which occur more often than others.

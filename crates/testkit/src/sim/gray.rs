@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::event::ReleaseReason;
+use howdah_core::cluster::history::event::ReleaseReason;
 use howdah_core::member::health::Symptom;
 use howdah_core::{Decision, MemberName, Reason};
 

@@ -6,7 +6,7 @@ use howdah_core::cluster::command::{RetireNode, UpsertMember, UpsertWitness};
 use howdah_core::cluster::voters::{self, Contact, Step};
 use howdah_core::{BootInstant, Command, MemberName, NodeId, WallTime};
 
-use super::host::Disk;
+use super::machine::host::Disk;
 use super::{STEP, Sim};
 
 /// The name of the only witness. It has no `Machine`, because it only votes.

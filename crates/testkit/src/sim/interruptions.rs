@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
-use super::trial::DOWNTIME;
 use howdah_core::MemberName;
 use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::sequence::{Kind, Task};
 use howdah_core::cluster::operation::Success;
-use howdah_core::cluster::sequence::{Kind, Task};
 
+use super::Sim;
 use super::faults::Fault;
-use super::{Sim, sequences};
+use super::people::sequences;
+use super::trial::DOWNTIME;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Subject {

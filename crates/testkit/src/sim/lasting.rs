@@ -8,7 +8,7 @@ use howdah_core::member::host::Request;
 
 use super::Sim;
 use super::faults::Fault;
-use super::host::Running;
+use super::machine::host::Running;
 
 const UNTIL_REPAIRED: Duration = Duration::from_secs(86_400);
 /// Work that takes at least this long is not counted as a delay by Howdah.

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use howdah_core::cluster::activity::sequence::Kind;
 use howdah_core::cluster::command::{RequestSwitchover, SetPause};
-use howdah_core::cluster::sequence::Kind;
 use howdah_core::cluster::sites::DEFAULT_SITE;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::forecast::first_unmet;

@@ -8,50 +8,29 @@
 //! `check`, `durability` and `evidence` contain what must be true after each step, and `availability` when the cluster
 //! may need an operator.
 
-mod apply;
-mod availability;
-mod careless;
 mod chance;
-mod check;
-mod durability;
-mod evidence;
+mod checks;
 pub mod explore;
 pub(crate) mod faults;
-mod fetch;
-mod forecast;
 mod gray;
 mod group;
-mod host;
 pub mod interruptions;
 mod lasting;
 mod layouts;
 mod log;
-mod membership;
-mod operator;
-mod outsiders;
-mod postgres;
-mod procedures;
-mod recovery;
-mod requests;
-mod restore;
-mod rollout;
+mod machine;
+mod people;
 pub(crate) mod script;
-mod sequences;
-mod settings;
 mod sites;
 pub mod standby_cluster;
-mod stores;
-mod support;
-mod take_over;
 pub mod trial;
-mod upgrade;
-mod upgrade_steps;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::applying::Applying;
+pub use checks::availability::Exception;
+use howdah_core::cluster::activity::applying::Applying;
 use howdah_core::cluster::command::{FoundGroup, UpsertMember};
 use howdah_core::member::cascade::WalSource;
 use howdah_core::member::host::{Event, PeerReport};
@@ -62,11 +41,10 @@ use howdah_core::{
     BootInstant, ClusterId, ClusterState, Command, Epoch, FEATURE_LEVEL, MemberName, NodeId,
     Profile, Settings, Timeline, Timings, WallTime,
 };
+use machine::host::{Agent, Machine, Server, reading};
 
-pub use availability::Exception;
 use chance::{Chance, Source};
 pub use faults::Fault;
-use host::{Agent, Machine, Server, reading};
 use log::Proposal;
 
 const STEP: Duration = Duration::from_millis(50);
@@ -117,7 +95,7 @@ pub struct Sim {
     first_state: usize,
     proposals: Vec<Proposal>,
     used_timelines: BTreeMap<Timeline, Epoch>,
-    durable: durability::DurableCommits,
+    durable: checks::durability::DurableCommits,
     faults_active: bool,
     trace: VecDeque<String>,
     failure: Option<String>,
@@ -128,28 +106,28 @@ pub struct Sim {
     /// `None` unless an operator changes the settings.
     first_settings: Option<Settings>,
     changes_tags: bool,
-    restores: restore::Restores,
-    upgrades: upgrade::Upgrades,
-    rollout: rollout::Rollout,
+    restores: people::restore::Restores,
+    upgrades: people::upgrade::Upgrades,
+    rollout: people::rollout::Rollout,
     sites: sites::Sites,
-    stores: stores::Stores,
+    stores: people::stores::Stores,
     /// The source, if the cluster begins as a standby cluster.
     foreign: Option<standby_cluster::Foreign>,
     begins_sequences: bool,
     interruptions: interruptions::Interruptions,
-    evidence: evidence::Evidence,
+    evidence: checks::evidence::Evidence,
     lasting: lasting::Lasting,
     has_gray_faults: bool,
-    donors: fetch::Donors,
-    outsiders: outsiders::Outsiders,
+    donors: machine::fetch::Donors,
+    outsiders: people::outsiders::Outsiders,
     /// `None` unless the membership changes. All machines vote then.
     group: Option<group::Group>,
-    recovery: recovery::Recovery,
+    recovery: people::recovery::Recovery,
     recovers_during_rewinds: bool,
     /// `None` unless an operator makes mistakes.
-    careless: Option<careless::Careless>,
+    careless: Option<people::careless::Careless>,
     /// The beats and answers that are under way; `None` if the guards exchange none.
-    datagrams: Option<Vec<support::Datagram>>,
+    datagrams: Option<Vec<machine::support::Datagram>>,
 }
 
 impl Sim {
@@ -179,7 +157,7 @@ impl Sim {
             first_state: 1,
             proposals: Vec::new(),
             used_timelines: BTreeMap::new(),
-            durable: durability::DurableCommits::default(),
+            durable: checks::durability::DurableCommits::default(),
             faults_active: false,
             trace: VecDeque::new(),
             failure: None,
@@ -188,21 +166,21 @@ impl Sim {
             script: script::Script::default(),
             first_settings: None,
             changes_tags: false,
-            restores: restore::Restores::default(),
-            upgrades: upgrade::Upgrades::default(),
-            rollout: rollout::Rollout::new(seed, level),
+            restores: people::restore::Restores::default(),
+            upgrades: people::upgrade::Upgrades::default(),
+            rollout: people::rollout::Rollout::new(seed, level),
             sites: sites::Sites::default(),
-            stores: stores::Stores::default(),
+            stores: people::stores::Stores::default(),
             foreign: None,
             begins_sequences: false,
             interruptions: interruptions::Interruptions::default(),
-            evidence: evidence::Evidence::default(),
+            evidence: checks::evidence::Evidence::default(),
             lasting: lasting::Lasting::default(),
             has_gray_faults: false,
-            donors: fetch::Donors::default(),
-            outsiders: outsiders::Outsiders::for_seed(seed),
+            donors: machine::fetch::Donors::default(),
+            outsiders: people::outsiders::Outsiders::for_seed(seed),
             group: None,
-            recovery: recovery::Recovery::None,
+            recovery: people::recovery::Recovery::None,
             recovers_during_rewinds: false,
             careless: None,
             datagrams: None,
@@ -459,7 +437,7 @@ impl Sim {
             let Some(upstream) = &server.files.upstream else { continue };
             if upstream.source == WalSource::External {
                 let new = self.wal_of_source(name).filter(|wal| machine.disk.wal.is_prefix_of(wal));
-                let new = new.filter(|_| machine.disk.system == Some(requests::SYSTEM));
+                let new = new.filter(|_| machine.disk.system == Some(machine::requests::SYSTEM));
                 let new = new.filter(|_| server.streaming || server.report.is_none()).cloned();
                 self.stream(name, new.is_some(), new);
                 continue;

@@ -15,7 +15,7 @@ use howdah_core::{
 };
 
 use super::chance::Source;
-use super::host::Disk;
+use super::machine::host::Disk;
 use super::{RECOVERY_LIMIT, STABLE_FOR, Sim};
 
 #[derive(Clone, Debug, Default)]

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use howdah_core::cluster::command::Failover;
 use howdah_core::cluster::election;
-use howdah_core::cluster::eligibility::Ineligible;
+use howdah_core::cluster::election::eligibility::Ineligible;
 use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
 use howdah_core::{ClusterState, Command, MemberName, Rejection, Tags, WallTime};
 
 use super::Sim;
 use super::faults::Fault;
 use super::group::WITNESS;
-use super::recovery::is_first_of_recovery;
+use super::people::recovery::is_first_of_recovery;
 
 pub(super) const SECOND: &str = "dr";
 pub(super) const THIRD: &str = "third";

@@ -11,7 +11,7 @@ use howdah_core::member::source::{HostState, SourceReport, SourceServer, WalLine
 use howdah_core::{BootInstant, Lsn, MemberName, Position, Settings, Timeline, WallTime};
 
 use super::Sim;
-use super::requests::{Result, SYSTEM, refused};
+use super::machine::requests::{Result, SYSTEM, refused};
 use crate::wal::Wal;
 
 /// The length of a checkpoint's record.

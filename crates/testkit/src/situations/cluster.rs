@@ -7,11 +7,12 @@ use std::time::Duration;
 use howdah_core::cluster::command::{
     CastBallot, CloseElection, OpenElection, RecordOutage, RecordTimeline,
 };
-use howdah_core::cluster::journal::{OutageCause, Term};
+use howdah_core::cluster::history::event;
+use howdah_core::cluster::history::journal::{OutageCause, Term};
 use howdah_core::cluster::lineage::TimelineRecord;
+use howdah_core::cluster::operation;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::cluster::sync::{ElectionQuorum, Standby};
-use howdah_core::cluster::{event, operation};
 use howdah_core::report::overview::Overview;
 use howdah_core::status::{
     ClientHistory, Clients, ClusterView, GroupNode, HISTORY_STEP, Load, MemberState, MemberStatus,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::ProxyClients;
-use howdah_tests::proxy_clients::{check_rows, connection_errors, longest_gaps, session};
+use howdah_tests::clients::proxy_clients::{check_rows, connection_errors, longest_gaps, session};
 use tokio::sync::oneshot;
 use tokio_postgres::{Client, Config};
 

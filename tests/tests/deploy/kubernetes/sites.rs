@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use howdah_tests::ProxyClients;
-use howdah_tests::proxy_clients::{check_rows, connection_errors};
+use howdah_tests::clients::proxy_clients::{check_rows, connection_errors};
 
 use super::Release;
 use crate::deploy::Shell;

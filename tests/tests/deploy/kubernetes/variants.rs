@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use howdah_tests::ProxyClients;
-use howdah_tests::proxy_clients::writes;
+use howdah_tests::clients::proxy_clients::writes;
 
 use super::backups::{LOCAL, start_s3};
 use super::{Release, failures, operations};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::cluster::journal::{Drill, DrillKind};
+use howdah_core::cluster::history::journal::{Drill, DrillKind};
 use howdah_core::report::{ClusterReport, Level};
 use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, WallTime};

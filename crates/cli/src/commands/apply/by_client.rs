@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use howdah_core::cluster::activity::applying::Stage;
 use tokio::time::{Instant, sleep};
 
 use super::{Apply, ApplyView, has_pending_restart};
@@ -10,7 +11,6 @@ use crate::commands::act::say;
 use crate::commands::member;
 use crate::commands::restart::{self, RestartArgs};
 use crate::failure::{DONE, Failure};
-use howdah_core::cluster::applying::Stage;
 
 const PAUSE: Duration = Duration::from_millis(500);
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::cluster::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
 use howdah_core::forecast::Precondition;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberState};

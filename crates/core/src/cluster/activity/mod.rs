@@ -2,22 +2,27 @@
 //!
 //! The activities follow from the other fields of the state. `table.rs` has the answer of each activity to each request.
 
+pub mod applying;
+pub mod job;
+pub mod requested;
+pub mod schedule;
+pub mod sequence;
 mod table;
-
-pub use table::{Answer, Conflict};
 
 use std::collections::BTreeSet;
 
+use applying::{Changes, Stage};
+use sequence::{Kind, Sequence};
+
 use super::apply::Entry;
-use super::applying::{Changes, Stage};
 use super::backup::{BackupConflict, Run, Task};
 use super::command::{EndStep, end_backup_task};
-use super::sequence::{Kind, Sequence};
 use super::upgrade::{UpgradeConflict, UpgradeFailure};
 use super::{ClusterState, Command, OperationError, Rejection, Switchover};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_4_0, V0_5_0};
 use crate::text::Diagnostic;
+pub use table::{Answer, Conflict};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Activity {

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{AdmitMember, Apply, BeginSequence, Rejection};
 use crate::cluster::activity::Request;
+use crate::cluster::activity::applying::{Applying, Changes, Stage};
+use crate::cluster::activity::sequence::Sequence;
 use crate::cluster::apply::Entry;
-use crate::cluster::applying::{Applying, Changes, Stage};
 use crate::cluster::command::Command;
-use crate::cluster::sequence::Sequence;
 use crate::cluster::{Audit, ClusterState, OperationError};
 use crate::ids::WallTime;
 use crate::level::{V0_4_0, Versioned};

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, Rejection};
 use crate::cluster::access_control::{AUDITS_KEPT, Audit};
 use crate::cluster::apply::Entry;
-use crate::cluster::format1::HasTextForm;
+use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::{AuditEnd, ClusterState, EventDetail};
 use crate::ids::WallTime;
 use crate::level::{V0_1_0, V0_5_0, Versioned};

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, BootstrapConflict, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant};
-use crate::cluster::event::{ChangeReason, EventDetail};
+use crate::cluster::history::event::{ChangeReason, EventDetail};
 use crate::cluster::lineage::in_order;
 use crate::cluster::{Bootstrap, ChangeKind, ClusterState, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, MemberName, Position, Timeline, WallTime};

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, ProposalKind, Rejection};
 use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
+use crate::cluster::election::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::cluster::election::{Count, before_promotion_by_hand, count, written_outside};
-use crate::cluster::eligibility::{Evidence, Ineligible, why_ineligible};
-use crate::cluster::event::{ChangeReason, Choice, ChosenBy, EventDetail};
+use crate::cluster::history::event::{ChangeReason, Choice, ChosenBy, EventDetail};
 use crate::cluster::sync::Standby;
 use crate::cluster::{
     Ballot, ChangeKind, ClusterState, Election, FailoverRequest, LeaseState, OpenReason, SyncState,

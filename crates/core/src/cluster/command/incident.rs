@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::apply::Entry;
-use crate::cluster::incident::Incident;
+use crate::cluster::history::incident::Incident;
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_2_0, Versioned};

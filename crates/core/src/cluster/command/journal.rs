@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::apply::Entry;
-use crate::cluster::event::{ChangeReason, Event, EventDetail};
-use crate::cluster::incident::Incident;
-use crate::cluster::journal::{Drill, Outage, OutageCause, OutageLoss, Term, append};
+use crate::cluster::history::event::{ChangeReason, Event, EventDetail};
+use crate::cluster::history::incident::Incident;
+use crate::cluster::history::journal::{Drill, Outage, OutageCause, OutageLoss, Term, append};
 use crate::cluster::upgrade::UpgradeEvent;
 use crate::cluster::{Change, ChangeKind, ClusterState, EventKind, OpenReason};
 use crate::ids::{Epoch, MemberName, WallTime};

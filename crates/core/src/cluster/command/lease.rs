@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
-use crate::cluster::event::{EventDetail, ReleaseReason};
-use crate::cluster::format1::HasTextForm;
+use crate::cluster::election::support::{Support, Terms};
+use crate::cluster::history::event::{EventDetail, ReleaseReason};
+use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::record::is_zero;
-use crate::cluster::support::{Support, Terms};
 use crate::cluster::{ClusterState, LeaseState, LogPosition};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
 use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};

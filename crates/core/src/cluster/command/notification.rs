@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, Rejection};
 use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
-use crate::cluster::journal::NotifiedProblem;
+use crate::cluster::history::journal::NotifiedProblem;
 use crate::ids::WallTime;
 use crate::level::{V0_4_0, Versioned};
 

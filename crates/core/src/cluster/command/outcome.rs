@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::activity::sequence::Kind;
 use crate::cluster::backup::BackupConflict;
-use crate::cluster::event::Quorum;
-use crate::cluster::format1::Format1Text;
+use crate::cluster::history::event::Quorum;
+use crate::cluster::history::format1::Format1Text;
 use crate::cluster::lineage::{HistoryConflict, LogPosition};
-use crate::cluster::sequence::Kind;
 use crate::cluster::{Ineligible, LeaseState};
 use crate::ids::{Epoch, Incarnation, Lsn, MemberName, NodeId, Timeline};
 use crate::level::levels;

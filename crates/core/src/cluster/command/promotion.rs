@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::bootstrap::can_begin_with;
 use super::{Apply, BootstrapConflict, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant};
-use crate::cluster::event::{ChangeReason, EventDetail};
+use crate::cluster::history::event::{ChangeReason, EventDetail};
 use crate::cluster::recovery::TIMELINES_SKIPPED;
 use crate::cluster::settings_history::{SettingsVersion, SlotState};
 use crate::cluster::standby_cluster::{Promotion, Risk, StandbyRefusal};

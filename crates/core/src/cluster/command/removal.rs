@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::activity::Request;
+use crate::cluster::activity::schedule::Plan;
 use crate::cluster::apply::Entry;
-use crate::cluster::schedule::Plan;
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_3_0, Versioned};

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::ClusterState;
+use crate::cluster::activity::schedule::{Plan, Scheduled};
 use crate::cluster::apply::Entry;
-use crate::cluster::schedule::{Plan, Scheduled};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_2_0, Versioned};
 

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, BeginAudit, Command, EndAudit, Rejection, RequestSwitchover};
 use crate::cluster::activity::Request;
+use crate::cluster::activity::sequence::{Sequence, Start, Step, StepResult};
 use crate::cluster::apply::Entry;
-use crate::cluster::sequence::{Sequence, Start, Step, StepResult};
 use crate::cluster::{Audit, AuditEnd, ClusterState, OperationError};
 use crate::ids::{Epoch, WallTime};
 use crate::level::{V0_4_0, V0_5_0, Versioned};

@@ -84,7 +84,7 @@ impl Apply for ChangeSettings {
 mod tests {
     use super::*;
     use crate::cluster::command::{Command, OpenElection, Outcome};
-    use crate::cluster::protection::Protection;
+    use crate::cluster::election::protection::Protection;
     use crate::cluster::settings::PermanentSlot;
     use crate::cluster::settings_history::VERSIONS_KEPT;
     use crate::cluster::{LeaderRecord, Member, OpenReason};

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Command, InvalidQuorum, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
-use crate::cluster::event::{AsyncReason, EventDetail, Quorum};
-use crate::cluster::format1::HasTextForm;
+use crate::cluster::history::event::{AsyncReason, EventDetail, Quorum};
+use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
 use crate::cluster::{ClusterState, SyncRecord, SyncState};
 use crate::ids::{DataId, Epoch, Incarnation, Lsn, MemberName, WallTime};

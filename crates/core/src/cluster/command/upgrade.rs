@@ -9,7 +9,7 @@ use super::dispatch::{Apply, ProposalKind};
 use crate::cluster::activity::Request;
 use crate::cluster::apply::{Entry, change_of, grant, held_record};
 use crate::cluster::backup::{BackupConflict, Backups};
-use crate::cluster::event::ChangeReason;
+use crate::cluster::history::event::ChangeReason;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::sync::{ElectionQuorum, Standby};
 use crate::cluster::upgrade::{

@@ -3,15 +3,20 @@
 //! The winner is eligible and has reached the required position, and no eligible member has more WAL
 //! (docs/protocol.md, "Elections", and rule S7).
 
+pub mod eligibility;
 pub mod fetch;
+pub mod fitness;
+pub mod protection;
 mod required;
+pub mod support;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use eligibility::{Evidence, Ineligible, why_ineligible};
+use protection::Protection;
+
 use crate::cluster::command::{Candidates, Rejection};
-use crate::cluster::eligibility::{Evidence, Ineligible, why_ineligible};
-use crate::cluster::protection::Protection;
 use crate::cluster::{
     Ballot, ClusterState, Election, FailoverRequest, LeaderRecord, LogPosition, OpenReason, Unfit,
     Verdict,

@@ -1,7 +1,7 @@
 //! The ballots that an election needs, and the position that its winner must have reached (rule S7).
 
+use super::protection::Protection;
 use super::{Tally, named_with_loss};
-use crate::cluster::protection::Protection;
 use crate::cluster::sync::Standby;
 use crate::cluster::{LogPosition, Rejection, SyncRecord, Verdict};
 use crate::ids::Position;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::cluster::membership::MembershipRefusal;
 use crate::cluster::{Ineligible, Rejection};
 use crate::ids::MemberName;

@@ -2,21 +2,21 @@
 
 mod error;
 
+use serde::{Deserialize, Serialize};
+
+use super::activity::sequence::Kind;
+use super::history::format1::Format1Text;
+use super::history::journal::DrillKind;
+use crate::cluster::Rejection;
+use crate::cluster::activity::Request;
+use crate::cluster::backup::Task;
+use crate::ids::{Epoch, MemberName, WallTime};
+use crate::level::levels;
+use crate::text::{Diagnostic, clip};
 pub use error::{
     LocalRefusal, OperationError, RestartCondition, SiteRefusal, Unchanged, Unhealthy, WaitingFor,
     postgres_version_number,
 };
-use serde::{Deserialize, Serialize};
-
-use crate::cluster::Rejection;
-use crate::cluster::activity::Request;
-use crate::cluster::backup::Task;
-use crate::cluster::format1::Format1Text;
-use crate::cluster::journal::DrillKind;
-use crate::cluster::sequence::Kind;
-use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::levels;
-use crate::text::{Diagnostic, clip};
 
 /// What an operator requested. Names are as the operator wrote them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use super::fetch::{carry_out, is_available};
 use crate::cluster::Election;
 use crate::cluster::election::Count;
 use crate::cluster::election::fetch::{ArchiveAnswer, Fetch, candidates, may_help};
-use crate::cluster::protection::Protection;
+use crate::cluster::election::protection::Protection;
 use crate::ids::{Lsn, MemberName, Position};
 use crate::level::V0_6_0;
 use crate::member::action::Decision;

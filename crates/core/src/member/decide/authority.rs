@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{health, maintenance, support};
 use crate::cluster::command::{Command, Reclaim, Release};
-use crate::cluster::event::ReleaseReason;
+use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::{LeaderRecord, LeaseState};
 use crate::ids::{BootInstant, Lsn, WallTime};
 use crate::member::action::{Action, Decision};

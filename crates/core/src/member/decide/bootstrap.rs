@@ -9,8 +9,8 @@
 use std::cmp::Reverse;
 
 use crate::cluster::Bootstrap;
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, FinishBootstrap, GrantBootstrap};
-use crate::cluster::job::Job;
 use crate::cluster::peer::{PeerData, PeerView};
 use crate::ids::{Epoch, HistoryEntry, MemberName, Position, WallTime};
 use crate::level::V0_3_0;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::{archive, fetch};
 use crate::cluster::command::{CloseElection, Command, Rejection};
+use crate::cluster::election::eligibility::{Evidence, why_ineligible};
+use crate::cluster::election::protection::Protection;
 use crate::cluster::election::{Count, count};
-use crate::cluster::eligibility::{Evidence, why_ineligible};
 use crate::cluster::peer::{PeerData, PeerView};
-use crate::cluster::protection::Protection;
 use crate::cluster::{Election, OpenReason};
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
 use crate::level::V0_3_0;

@@ -4,9 +4,9 @@
 //! receiver is running. After a restart of the agent or of PostgreSQL, the promise must be proven again.
 
 use super::{authority, closing, cut_off, sync};
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, OpenElection};
-use crate::cluster::event::ReleaseReason;
-use crate::cluster::job::Job;
+use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::{Election, Ineligible, LeaseState, OpenReason};
 use crate::ids::{BootInstant, WallTime};
 use crate::member::action::{Action, Decision};

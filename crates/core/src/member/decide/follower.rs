@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::{PAUSE_MAX, UPSTREAM_PATIENCE, cut_off, replay, restarts, source};
 use crate::cluster::LeaderRecord;
-use crate::cluster::incident::CloneCause;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::history::incident::CloneCause;
 use crate::cluster::peer::PeerView;
 use crate::ids::{MemberName, Position};
 use crate::member::action::{Action, Decision};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{holder, sync};
 use crate::cluster::LeaderRecord;
-use crate::cluster::event::ReleaseReason;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::history::event::ReleaseReason;
 use crate::ids::{BootInstant, MemberName};
 use crate::level::V0_6_0;
 use crate::member::action::{Action, Decision};

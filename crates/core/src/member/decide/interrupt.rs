@@ -2,8 +2,8 @@
 //! progress; but a member that must stop, or that keeps others from leading, cannot wait for them.
 
 use super::{follower, holder, maintenance};
-use crate::cluster::event::ReleaseReason;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::upgrade::UpgradeFailure;
 use crate::ids::BootInstant;
 use crate::member::action::{Action, Decision};

@@ -8,9 +8,9 @@
 use super::election::{self, Lapse};
 use super::switchover::{self, best_candidate, why_not_ready};
 use super::sync;
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, Release};
-use crate::cluster::event::ReleaseReason;
-use crate::cluster::job::Job;
+use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::{Ineligible, LeaderRecord};
 use crate::ids::WallTime;
 use crate::member::action::{Action, Decision};

@@ -32,13 +32,8 @@ mod upgrade;
 
 use std::time::Duration;
 
-pub(crate) use bootstrap::newest_ancestors;
-pub(crate) use source::UPSTREAM_PATIENCE;
-pub(crate) use standby_cluster::upstream as upstream_in_standby_cluster;
-pub(crate) use switchover::Unprepared;
-
-use crate::cluster::event::ReleaseReason;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::peer::PeerView;
 use crate::cluster::{Command, LeaderRecord};
 use crate::ids::{BootInstant, MemberName};
@@ -46,6 +41,10 @@ use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;
 use crate::member::view::{DataView, Failure, PgView, Stopping, View};
 use crate::safety_rules::safety_rules;
+pub(crate) use bootstrap::newest_ancestors;
+pub(crate) use source::UPSTREAM_PATIENCE;
+pub(crate) use standby_cluster::upstream as upstream_in_standby_cluster;
+pub(crate) use switchover::Unprepared;
 
 pub fn decide(view: &View<'_>) -> Decision {
     let mut decision =

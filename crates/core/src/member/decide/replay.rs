@@ -4,7 +4,7 @@
 //! when writes wait for this standby, and not otherwise.
 
 use super::sync;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::ids::MemberName;
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;

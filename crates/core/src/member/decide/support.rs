@@ -3,7 +3,7 @@
 
 use super::{holder, sync};
 use crate::cluster::LeaderRecord;
-use crate::cluster::support::Terms;
+use crate::cluster::election::support::Terms;
 use crate::cluster::sync::choose::Mode;
 use crate::ids::MemberName;
 use crate::member::view::{PgView, Stopping, View};

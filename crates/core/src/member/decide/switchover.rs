@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use super::sync;
 use crate::cluster::LeaderRecord;
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::{CancelSwitchover, Command, RequestSwitchover};
-use crate::cluster::eligibility::{Evidence, preferred_candidate, why_ineligible};
-use crate::cluster::event::CancelReason;
-use crate::cluster::job::Job;
+use crate::cluster::election::eligibility::{Evidence, preferred_candidate, why_ineligible};
+use crate::cluster::history::event::CancelReason;
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
 use crate::member::action::{Action, Decision};
 use crate::member::checkpoints::Round;

@@ -7,9 +7,9 @@
 //! agent continues from the state that it finds.
 
 use super::{holder, replay, source};
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Barrier, ChangeSync, Command};
-use crate::cluster::event::{AsyncReason, ReleaseReason};
-use crate::cluster::job::Job;
+use crate::cluster::history::event::{AsyncReason, ReleaseReason};
 use crate::cluster::sync::choose::{Candidate, Mode, choose};
 use crate::cluster::sync::{
     CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next,

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use super::{follower, holder, maintenance};
 use crate::cluster::LeaderRecord;
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::{AdvanceUpgrade, UpgradeChange};
-use crate::cluster::event::ReleaseReason;
-use crate::cluster::incident::CloneCause;
-use crate::cluster::job::Job;
+use crate::cluster::history::event::ReleaseReason;
+use crate::cluster::history::incident::CloneCause;
 use crate::cluster::upgrade::{Attempt, Bundle, UpgradeFailure, UpgradePlan, Upgraded, WayBack};
 use crate::ids::BootInstant;
 use crate::member::UpgradeAction;

@@ -3,7 +3,7 @@
 use super::super::checkpoints::{Checkpoints, Running};
 use super::super::host::ServerStatus;
 use super::Postgres;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
 use crate::ids::{BootInstant, Lsn};
 use crate::text::Diagnostic;
 

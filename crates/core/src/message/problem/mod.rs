@@ -4,7 +4,7 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::list;
 use crate::cluster::backup::stores::StoreName;
-use crate::cluster::journal::Severity;
+use crate::cluster::history::journal::Severity;
 use crate::member::view::WaitingCommits;
 use crate::status::Problem;
 use crate::status::problem::{

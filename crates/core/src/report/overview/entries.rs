@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Entry;
-use crate::cluster::journal::{Outage, OutageCause};
+use crate::cluster::history::journal::{Outage, OutageCause};
 use crate::cluster::{
     Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, OpenReason, Operation,
 };

@@ -2,7 +2,7 @@
 
 use super::{Advice, Fact, Leadership, MemberRow, OutageSpan, Overview, TermSpan, entries};
 use crate::cluster::backup::{BACKUP, Done, Task};
-use crate::cluster::journal::DrillKind;
+use crate::cluster::history::journal::DrillKind;
 use crate::cluster::{Change, ChangeKind, ClusterState};
 use crate::ids::{Epoch, WallTime};
 use crate::message::{

@@ -4,7 +4,7 @@ mod takeover;
 
 use std::time::Duration;
 
-use crate::cluster::journal::{Severity, WriteRefusal};
+use crate::cluster::history::journal::{Severity, WriteRefusal};
 use crate::cluster::{Bootstrap, Event, EventDetail, Operation, Rejection};
 use crate::ids::{MemberName, WallTime};
 use crate::member::reason::Reason;
@@ -325,7 +325,10 @@ impl Writer<'_> {
                 Some(Reason::AwaitsWal { fetch, .. }) => {
                     return parts(headline, details, format!("{fetch}, and then takes over."), "");
                 }
-                Some(Reason::Retrying { job: crate::cluster::job::Job::AddWal, cause }) => {
+                Some(Reason::Retrying {
+                    job: crate::cluster::activity::job::Job::AddWal,
+                    cause,
+                }) => {
                     details
                         .push(format!("{name} cannot fetch the WAL that it lacks: {}.", cause.0));
                 }

@@ -5,19 +5,18 @@ mod details;
 
 use serde::{Deserialize, Serialize};
 
+use super::Blocker;
+use crate::cluster::activity::job::Job;
+use crate::cluster::backup::BackupProblem;
+use crate::cluster::backup::stores::StoreName;
+use crate::cluster::history::journal::WriteRefusal;
+use crate::ids::MemberName;
+use crate::member::view::WaitingCommits;
+use crate::text::Diagnostic;
 pub use details::{
     ArchiveObstacle, Refusal, Refusals, Side, SlotObstacle, SlotProblem, SyncCommitOverride,
     VacuumObstacle, Validity, Volume, VolumeState,
 };
-
-use super::Blocker;
-use crate::cluster::backup::BackupProblem;
-use crate::cluster::backup::stores::StoreName;
-use crate::cluster::job::Job;
-use crate::cluster::journal::WriteRefusal;
-use crate::ids::MemberName;
-use crate::member::view::WaitingCommits;
-use crate::text::Diagnostic;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Problem {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::journal::Term;
+use howdah_core::cluster::history::journal::Term;
 use howdah_core::{Epoch, Lsn};
 use howdah_node::NodeHandle;
 use howdah_postgres::error::RequestError;

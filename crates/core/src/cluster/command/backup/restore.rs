@@ -3,7 +3,7 @@
 use super::{archive, end, running};
 use crate::cluster::apply::{Entry, change_of, grant};
 use crate::cluster::backup::{BackupConflict, Done, Restoring};
-use crate::cluster::event::ChangeReason;
+use crate::cluster::history::event::ChangeReason;
 use crate::cluster::lineage::{HistoryConflict, TimelineRecord};
 use crate::cluster::{ChangeKind, ClusterState, Rejection, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};

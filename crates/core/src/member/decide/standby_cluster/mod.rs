@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::{follower, maintenance, restarts};
 use crate::cluster::Bootstrap;
-use crate::cluster::incident::CloneCause;
-use crate::cluster::job::Job;
+use crate::cluster::activity::job::Job;
+use crate::cluster::history::incident::CloneCause;
 use crate::cluster::peer::{PeerData, PeerView};
 use crate::ids::{Epoch, MemberName, Position};
 use crate::member::action::{Action, Decision};

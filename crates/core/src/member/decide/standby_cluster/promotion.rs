@@ -4,8 +4,8 @@
 //! ending the stream, which may be about to deliver the source's last WAL.
 
 use super::{EPOCH, leads};
+use crate::cluster::activity::job::Job;
 use crate::cluster::command::{AdvancePromotion, PromotedData, PromotionStep};
-use crate::cluster::job::Job;
 use crate::cluster::peer::PeerData;
 use crate::cluster::standby_cluster::{Risk, StandbyRefusal};
 use crate::ids::{MemberName, Position, WallTime};

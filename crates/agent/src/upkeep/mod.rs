@@ -1,0 +1,10 @@
+//! The tasks that keep one thing up to date beside the control loop. No decision waits for them.
+
+pub mod certificates;
+pub mod distance;
+pub mod last_commit;
+pub mod member_addresses;
+pub mod member_record;
+pub mod passwords;
+pub mod reachability;
+pub mod settings;

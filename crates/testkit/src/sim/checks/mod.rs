@@ -1,0 +1,7 @@
+//! What must hold in every run.
+
+pub mod availability;
+pub mod check;
+pub mod durability;
+pub mod evidence;
+pub mod forecast;

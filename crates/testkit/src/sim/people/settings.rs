@@ -1,0 +1,78 @@
+//! An operator who changes the cluster-wide settings or the tags during the faults.
+
+use howdah_core::cluster::Unfit;
+use howdah_core::cluster::command::ChangeSettings;
+use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::{Settings, WallTime};
+
+use crate::sim::Sim;
+
+impl Sim {
+    /// Lets an operator change `ttl` and the settings of synchronous replication during the faults.
+    #[must_use]
+    pub fn with_changing_settings(mut self) -> Self {
+        self.first_settings = Some(self.state.settings.clone());
+        self
+    }
+
+    /// Changes the settings every five seconds on average.
+    pub(crate) fn change_settings(&mut self) {
+        if self.first_settings.is_none() || !self.chance.once_in(100) {
+            return;
+        }
+        let mut settings = self.state.settings.clone();
+        match self.chance.between(0, 7) {
+            0 => settings.synchronous_mode = Mode::Off,
+            1 => settings.synchronous_mode = Mode::On,
+            2 => settings.synchronous_mode = Mode::Quorum,
+            3 => settings.synchronous_mode_strict ^= true,
+            4 => settings.synchronous_node_count = 3 - settings.synchronous_node_count,
+            5 => settings.ttl_ms = self.chance.between(6_000, 20_000),
+            _ => settings.ttl_ms = 5_000,
+        }
+        let (name, command) = (self.any_member(), self.change_to(settings).into());
+        self.propose(&name, None, command);
+    }
+
+    /// Lets an operator change the tags `replicatefrom` and `clonefrom` during the faults. Loops occur, too. Members also
+    /// become unfit to lead, and fit again.
+    #[must_use]
+    pub fn with_cascading(mut self) -> Self {
+        self.changes_tags = true;
+        self
+    }
+
+    pub(crate) fn change_tags(&mut self) {
+        if !self.changes_tags || !self.chance.once_in(100) {
+            return;
+        }
+        let (name, upstream, clonefrom) =
+            (self.any_member(), self.any_member(), self.chance.once_in(2));
+        let unfit = self.chance.once_in(2).then(|| Unfit::ALL[self.chance.index_of(&Unfit::ALL)]);
+        self.record(format!(
+            "{name}: replicatefrom {upstream}, clonefrom {clonefrom}, unfit {unfit:?}"
+        ));
+        self.tag(&name, |tags| {
+            tags.other.retain(|tag, _| Unfit::ALL.iter().all(|kind| kind.tag() != tag));
+            tags.other.extend(unfit.map(|kind| (kind.tag().to_owned(), "true".to_owned())));
+            tags.clonefrom = clonefrom;
+            tags.other.insert("replicatefrom".to_owned(), upstream.0);
+        });
+    }
+
+    /// After the faults, the operator returns to the first settings.
+    pub(crate) fn restore_settings(&mut self) {
+        if let Some(first) = self.first_settings.clone().filter(|it| *it != self.state.settings) {
+            self.commit(self.change_to(first).into());
+        }
+    }
+
+    pub(crate) fn change_to(&self, settings: Settings) -> ChangeSettings {
+        let (seen, by) = (self.state.settings_history.version(), "an operator".to_owned());
+        let Settings { ttl_ms, synchronous_mode, synchronous_mode_strict, .. } = &settings;
+        let count = settings.synchronous_node_count;
+        let keys =
+            format!("ttl {ttl_ms}, {synchronous_mode} {count}, strict {synchronous_mode_strict}");
+        ChangeSettings { seen, settings, keys, by, at: WallTime(0) }
+    }
+}
