@@ -3,7 +3,7 @@
 use howdah_core::provision::Objects;
 use howdah_core::text::Diagnostic;
 use howdah_postgres::provision::provision;
-use howdah_rpc::peer_client::TaskResult;
+use howdah_rpc::convert::operation::TaskResult;
 
 use crate::context::Context;
 

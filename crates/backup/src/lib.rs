@@ -13,6 +13,7 @@ pub mod progress;
 pub mod recovery;
 pub mod reserve;
 pub mod scripts;
+pub mod store;
 pub mod wal;
 pub mod worker;
 

@@ -24,8 +24,7 @@ use crate::pgbackrest::PgBackRest;
 use crate::plan::{Plan, Request};
 use crate::progress::Meter;
 use crate::recovery::{Room, Site, Until, wal_sizes};
-use crate::worker::store;
-use crate::{BackupError, Engine, Result, Scope, create_dir};
+use crate::{BackupError, Engine, Result, Scope, create_dir, store};
 
 pub const PORT: u16 = 5432;
 /// The path of a socket has at most 107 bytes.

@@ -20,7 +20,6 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
 use crate::args::Global;
-use crate::commands::proxy;
 use crate::failure::Failure;
 
 /// The generated client, which adds the token, if there is one, to each call.
@@ -118,7 +117,10 @@ pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
         Some(Ok((config, _))) => (Some(config), None),
         Some(Err(error)) => (
             None,
-            Some(proxy::on_this_machine(global).ok_or_else(|| Failure::Usage(error.to_string()))?),
+            Some(
+                crate::proxy_machine::on_this_machine(global)
+                    .ok_or_else(|| Failure::Usage(error.to_string()))?,
+            ),
         ),
     };
     let configured = config
@@ -138,7 +140,10 @@ pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
     }
     if let Some(config) = proxy {
         // Anyone who can read `raft.password` can issue such a certificate.
-        return Ok(Endpoints::new(addresses, proxy::access(&config, howdah_pki::Role::Admin)?));
+        return Ok(Endpoints::new(
+            addresses,
+            crate::proxy_machine::access(&config, howdah_pki::Role::Admin)?,
+        ));
     }
     let Some(config) = config else { return Ok(Endpoints::new(addresses, Access::Insecure)) };
     // Through the agent's Unix socket, root and the user that runs howdah need no credentials.

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 use howdah_core::report::overview::Overview;
-use howdah_rpc::control::OverviewRequest;
+use howdah_rpc::control::{OverviewRequest, Progress};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
+use tonic::Streaming;
 
 use crate::client::{self, Client, Endpoints};
 use crate::failure::Failure;
@@ -89,3 +90,16 @@ pub fn document<T: serde::de::DeserializeOwned>(
     serde_json::from_str(&json)
         .map_err(|why| Failure::Error(format!("cannot read the member's answer: {why}")))
 }
+
+/// Returns the last step, and prints none.
+pub(crate) async fn result(mut stream: Streaming<Progress>) -> Result<Progress, Failure> {
+    while let Some(step) = stream.message().await? {
+        if step.finished {
+            return Ok(step);
+        }
+    }
+    Err(Failure::Error(LOST_CONNECTION.to_owned()))
+}
+
+pub(super) const LOST_CONNECTION: &str = "lost the connection to the member before the command ended; the operation may \
+                               continue; `howdah list` shows the current state";

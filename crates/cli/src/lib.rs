@@ -13,4 +13,6 @@ mod log_files;
 mod log_writer;
 mod member_file;
 pub mod output;
+mod own_files;
+mod proxy_machine;
 mod top;

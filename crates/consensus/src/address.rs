@@ -4,33 +4,20 @@
 
 use std::sync::atomic::Ordering;
 
+use futures::future::join_all;
 use howdah_core::cluster::membership::JoinRefusal;
 use howdah_core::{MemberName, NodeId};
 
-use crate::context::{Fatal, NodeContext};
+use crate::bootstrap;
+use crate::context::{Fatal, NodeContext, greeting};
 use crate::node::NodeCore;
-use crate::succession;
 use crate::types::Peer;
-use crate::{Options, bootstrap};
 
 /// Whether this member's address in the configuration differs from the one in the membership.
 pub(crate) fn has_changed(core: &NodeCore) -> bool {
     let metrics = core.metrics();
     let known = metrics.membership_config.get_node(&core.context.me);
     known.is_some_and(|known| known.address != core.context.options.self_addr)
-}
-
-/// The namespace in an address of Kubernetes, such as `pg-1.shop.svc.cluster.local:7432`.
-pub(crate) fn namespace(address: &str) -> Option<&str> {
-    let labels: Vec<&str> = address.split(['.', ':']).skip(1).collect();
-    labels.windows(2).find(|pair| pair[1] == "svc").map(|pair| pair[0])
-}
-
-/// Whether this member had the address `earlier` in another namespace. Volumes get there only as copies.
-pub(crate) fn is_in_other_namespace(earlier: &str, options: &Options) -> bool {
-    namespace(earlier)
-        .zip(namespace(&options.self_addr))
-        .is_some_and(|(earlier, own)| earlier != own)
 }
 
 /// The addresses of all other nodes in the configuration and in the membership.
@@ -65,7 +52,7 @@ pub(crate) async fn check_at_start(core: &NodeCore) {
         }
     }
     if context.cluster_id() != 0 {
-        succession::greet(core, of_others(core)).await;
+        greet(core, of_others(core)).await;
     }
     context
         .may_send
@@ -121,20 +108,20 @@ fn is_clone(original: &Peer) -> JoinRefusal {
     JoinRefusal::IsClone { member, address: original.address.clone() }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::namespace;
-
-    #[test]
-    fn only_addresses_of_services_have_a_namespace() {
-        for (address, expected) in [
-            ("pg-1.shop.svc.cluster.local:7432", Some("shop")),
-            ("pg-0.pg.shop.svc:7432", Some("shop")),
-            ("pg-1.svc.svc.cluster.local:7432", Some("svc")),
-            ("db1.svc.example.org:7432", None),
-            ("10.0.0.1:7432", None),
-        ] {
-            assert_eq!(namespace(address), expected, "{address}");
-        }
+/// Sends `Hello` to these addresses, and ends this node if its group has removed it.
+pub(crate) async fn greet(core: &NodeCore, addresses: Vec<String>) {
+    let context = &core.context;
+    let answers = join_all(addresses.iter().map(|address| context.hello(address))).await;
+    let answers = addresses.iter().zip(answers).filter_map(|(at, answer)| Some((at, answer?)));
+    let removed = answers.filter(|(_, answer)| answer.removed);
+    let Some((address, answer)) = removed.max_by_key(|(_, answer)| answer.may_return) else {
+        return;
+    };
+    match greeting::decode(&answer.succession).filter(|_| answer.may_return) {
+        Some(succession) => context.join_again(succession, address),
+        None => context.fail(Fatal::Removed(format!(
+            "{address} reports that this node was removed from cluster `{}`",
+            context.options.scope
+        ))),
     }
 }

@@ -23,8 +23,8 @@ use howdah_rpc::raft::{HelloResponse, JoinRequest, JoinResponse};
 use openraft::error::{InitializeError, RaftError};
 use tokio::time::{Instant, sleep};
 
+use crate::context::greeting::{self, Apart};
 use crate::context::{Fatal, lock};
-use crate::greeting::{self, Apart};
 use crate::node::NodeCore;
 use crate::store::Identity;
 use crate::types::Peer;

@@ -11,16 +11,17 @@
 
 mod ack_history;
 mod address;
+mod adoption;
 mod bootstrap;
 mod broken_link;
 mod context;
 mod discarded;
 #[doc(hidden)]
 pub mod fuzzing;
-mod greeting;
 mod maintenance;
 mod membership;
 mod memory;
+mod namespace;
 mod network;
 mod node;
 mod propose;
@@ -49,17 +50,16 @@ use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
 pub use crate::context::Fatal;
-pub use crate::greeting::Apart;
+use crate::context::NodeContext;
 pub use crate::memory::Memory;
+use crate::network::{Network, SNAPSHOT_TIMEOUT};
+use crate::node::NodeCore;
 pub use crate::propose::{ProposeError, Proposed, UnknownCause};
 pub use crate::service::RaftService;
 pub use crate::store::{Applied, OpenError};
 pub use crate::succession::{LogCopy, Survey};
 pub use crate::types::MAX_MESSAGE_BYTES;
-
-use crate::context::NodeContext;
-use crate::network::{Network, SNAPSHOT_TIMEOUT};
-use crate::node::NodeCore;
+pub use context::greeting::Apart;
 
 /// Number of entries between two snapshots.
 const SNAPSHOT_EVERY: u64 = 5000;
@@ -229,7 +229,7 @@ impl Node {
         spawn("Raft store", self.task(maintenance::watch_store));
         spawn("Raft membership", self.task(maintenance::maintain_membership));
         spawn("Raft succession", self.task(succession::keep_in_touch));
-        spawn("Raft memory", self.task(memory::keep));
+        spawn("Raft memory", self.task(maintenance::keep_memory));
         spawn("Raft timers", self.task(maintenance::send_heartbeats));
         spawn("Raft link to the leader", self.task(broken_link::lead_if_holder_is_cut_off));
         spawn("Raft feature level", self.task(maintenance::record_feature_level));

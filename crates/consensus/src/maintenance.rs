@@ -5,23 +5,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::FEATURE_LEVEL;
 use howdah_core::level::V0_3_0;
+use howdah_core::{FEATURE_LEVEL, NodeId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::context::Fatal;
-use crate::membership::Contacts;
+use crate::membership::{self, Contacts, transfer_leadership_to};
+use crate::memory::Memory;
 use crate::node::NodeCore;
 use crate::types::{LogId, Types};
-use crate::{RaftStatus, address, bootstrap, membership};
+use crate::{RaftStatus, address, bootstrap};
 
 /// Interval between two steps while the membership must be changed.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between two checks at other times. A change of the status causes an earlier one.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause before a transfer that is not urgent. The previous leader may be stopping, and must not get the role back.
 const TRANSFER_PAUSE: Duration = Duration::from_secs(10);
 /// How long a single voter that stops waits for its vote to move.
@@ -246,22 +246,32 @@ pub(crate) async fn transfer_leadership(core: &NodeCore) {
     }
 }
 
-pub(crate) async fn transfer_leadership_to(core: &NodeCore, target: u64) {
-    let me = core.context.me;
-    if core.raft.trigger().transfer_leader(target).await.is_err() {
-        return;
-    }
-    let mut watched = core.raft.metrics();
-    let transferred = async {
-        // This node ceases to lead before it has sent its vote, which the target may need.
-        while watched.borrow_watched().current_leader.is_none_or(|leader| leader == me) {
-            if watched.changed().await.is_err() {
-                return;
+/// Keeps the file of [`Memory`] up to date.
+pub(crate) async fn keep_memory(core: Arc<NodeCore>) {
+    let (context, mut applied) = (&core.context, core.applied.clone());
+    let Some(file) = &context.options.memory else { return };
+    let mut written = context.memory.clone();
+    loop {
+        let state = applied.borrow_and_update().state.clone();
+        let wanted = Memory::of(&state, &context.options.member, NodeId(context.me));
+        if wanted.is_some() && wanted != written {
+            let (path, memory) = (file.clone(), wanted.clone());
+            let write = move || {
+                howdah_os::files::replace(&path, &serde_json::to_vec_pretty(&memory)?, 0o600)
+            };
+            if let Err(why) =
+                tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()))
+            {
+                tracing::debug!(%why, "cannot write {}; trying again", file.display());
+                tokio::time::sleep(RETRY_PAUSE).await;
+                continue;
             }
+            written = wanted;
         }
-    };
-    if timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
-        // The others may be stopping, too. Otherwise, they elect a Raft leader as usual.
-        tracing::info!(target, "no other node has taken over the Raft leadership in time");
+        if applied.changed().await.is_err() {
+            return;
+        }
     }
 }
+
+const RETRY_PAUSE: Duration = Duration::from_secs(5);

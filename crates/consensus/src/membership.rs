@@ -13,8 +13,9 @@ use howdah_core::cluster::voters::{self, Contact, Node, Step};
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterId, Command, MemberName, NodeId};
 use howdah_rpc::raft::{JoinRequest, JoinResponse};
+use openraft::async_runtime::WatchReceiver;
 use openraft::{ChangeMembers, RaftMetrics};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::address;
 use crate::node::NodeCore;
@@ -192,7 +193,7 @@ async fn carry_out(core: &NodeCore, step: Step) -> Result<(), String> {
         }
         Step::DropNode(node) => change(core, Change::RemoveNodes(BTreeSet::from([node.0]))).await,
         Step::HandOver(node) => {
-            crate::maintenance::transfer_leadership_to(core, node.0).await;
+            crate::membership::transfer_leadership_to(core, node.0).await;
             Ok(())
         }
         Step::Propose(command) => {
@@ -254,3 +255,25 @@ pub(crate) async fn maintain(core: &NodeCore, contacts: &mut Contacts) -> bool {
     }
     false
 }
+
+pub(crate) async fn transfer_leadership_to(core: &NodeCore, target: u64) {
+    let me = core.context.me;
+    if core.raft.trigger().transfer_leader(target).await.is_err() {
+        return;
+    }
+    let mut watched = core.raft.metrics();
+    let transferred = async {
+        // This node ceases to lead before it has sent its vote, which the target may need.
+        while watched.borrow_watched().current_leader.is_none_or(|leader| leader == me) {
+            if watched.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    if timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
+        // The others may be stopping, too. Otherwise, they elect a Raft leader as usual.
+        tracing::info!(target, "no other node has taken over the Raft leadership in time");
+    }
+}
+
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -5,17 +5,12 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
 use howdah_core::cluster::succession::Addresses;
 use howdah_core::{ClusterState, MemberName, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::node::NodeCore;
-use crate::{Options, address};
-
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+use crate::Options;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
@@ -31,7 +26,8 @@ impl Memory {
     /// `None` if the file is missing or damaged, or belongs to another member or to the original of a copy.
     pub fn load(options: &Options) -> Option<Self> {
         let memory = Self::read(options.memory.as_ref()?)?;
-        let is_copy = address::is_in_other_namespace(memory.members.get(&options.member)?, options);
+        let is_copy =
+            crate::namespace::is_in_other_namespace(memory.members.get(&options.member)?, options);
         (memory.scope == options.scope && memory.member == options.member && !is_copy)
             .then_some(memory)
     }
@@ -45,7 +41,7 @@ impl Memory {
     }
 
     /// `None` until the cluster has data, because it may not have all its members before.
-    fn of(state: &ClusterState, member: &MemberName, node: NodeId) -> Option<Self> {
+    pub(crate) fn of(state: &ClusterState, member: &MemberName, node: NodeId) -> Option<Self> {
         if state.system_identifier().is_none()
             && state.recovery.is_none()
             && state.standby_leader().is_none()
@@ -55,33 +51,5 @@ impl Memory {
         state.any_member(member).filter(|it| it.node_id == node)?;
         let (scope, member) = (state.scope.clone(), member.clone());
         Some(Self { scope, member, node, members: state.addresses() })
-    }
-}
-
-/// Keeps the file up to date.
-pub(crate) async fn keep(core: Arc<NodeCore>) {
-    let (context, mut applied) = (&core.context, core.applied.clone());
-    let Some(file) = &context.options.memory else { return };
-    let mut written = context.memory.clone();
-    loop {
-        let state = applied.borrow_and_update().state.clone();
-        let wanted = Memory::of(&state, &context.options.member, NodeId(context.me));
-        if wanted.is_some() && wanted != written {
-            let (path, memory) = (file.clone(), wanted.clone());
-            let write = move || {
-                howdah_os::files::replace(&path, &serde_json::to_vec_pretty(&memory)?, 0o600)
-            };
-            if let Err(why) =
-                tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()))
-            {
-                tracing::debug!(%why, "cannot write {}; trying again", file.display());
-                tokio::time::sleep(RETRY_PAUSE).await;
-                continue;
-            }
-            written = wanted;
-        }
-        if applied.changed().await.is_err() {
-            return;
-        }
     }
 }

@@ -17,17 +17,18 @@ use howdah_rpc::raft::raft_server::Raft;
 use howdah_rpc::raft::{Answer, Envelope, HelloRequest, HelloResponse, JoinRequest, JoinResponse};
 use openraft::Snapshot as RaftSnapshot;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use crate::context::{ENCODING, REMOVED_KEY, lock};
+use crate::context::{ENCODING, REMOVED_KEY, greeting, lock};
+use crate::membership;
 use crate::node::NodeCore;
 use crate::propose::propose_here;
 use crate::succession::LogCopy;
 use crate::types::{Logged, SnapshotMeta, Types, Vote};
 use crate::wire::{AppendAnswer, Candidacy, last_entry};
-use crate::{greeting, membership};
 
 /// Time limit for commands from other nodes. The caller usually has a shorter one.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -15,17 +15,17 @@ use howdah_core::cluster::recovery::NewGroup;
 use howdah_core::cluster::succession::LastEntry;
 use howdah_core::options::raft::ADOPT;
 use howdah_core::{ClusterId, ClusterState, MemberName, NodeId, WallTime};
-use howdah_os::files::sync_dir;
 use howdah_rpc::channel::refused_certificate;
 use openraft::{EntryPayload, RaftLogReader};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
+use crate::Options;
+use crate::address::{self, greet};
 use crate::context::{Fatal, NodeContext};
 use crate::node::NodeCore;
 use crate::store::{Applied, LogReader, Opened, Start, Successor};
-use crate::{Options, address, greeting};
 
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between the calls to members that may be in another group.
@@ -186,22 +186,16 @@ pub(crate) fn found(core: &NodeCore, state: ClusterState, index: u64) -> io::Res
     Ok(())
 }
 
-/// Does what `howdah adopt` has done on another member at this time. The file's time is that of the request.
-pub(crate) fn request_adoption(options: &Options, at: WallTime) -> io::Result<()> {
-    let file = std::fs::File::create(options.dir.join(ADOPT))?;
-    file.set_modified(UNIX_EPOCH + Duration::from_millis(at.0))?;
-    file.sync_all().and_then(|()| sync_dir(&options.dir))
-}
-
 /// If the store is a copy of one in another namespace of Kubernetes, closes it, so that the member begins as at its first
 /// start. It would otherwise call the original's members, and write to their archive. Returns whether it has done so.
 pub(crate) async fn leave_original(options: &Options, opened: &Opened) -> io::Result<bool> {
-    if address::namespace(&options.self_addr).is_none() {
+    if crate::namespace::namespace(&options.self_addr).is_none() {
         return Ok(false);
     }
     let addresses = LogCopy::of_store(opened).await?.state.addresses();
     let original = addresses.get(&options.member);
-    let Some(original) = original.filter(|it| address::is_in_other_namespace(it, options)) else {
+    let Some(original) = original.filter(|it| crate::namespace::is_in_other_namespace(it, options))
+    else {
         return Ok(false);
     };
     tracing::warn!(
@@ -263,23 +257,5 @@ pub(crate) async fn keep_in_touch(core: Arc<NodeCore>) {
             greet(&core, others.map(|(_, it)| it.control_address.clone()).collect()).await;
         }
         sleep(CALL_INTERVAL).await;
-    }
-}
-
-/// Sends `Hello` to these addresses, and ends this node if its group has removed it.
-pub(crate) async fn greet(core: &NodeCore, addresses: Vec<String>) {
-    let context = &core.context;
-    let answers = join_all(addresses.iter().map(|address| context.hello(address))).await;
-    let answers = addresses.iter().zip(answers).filter_map(|(at, answer)| Some((at, answer?)));
-    let removed = answers.filter(|(_, answer)| answer.removed);
-    let Some((address, answer)) = removed.max_by_key(|(_, answer)| answer.may_return) else {
-        return;
-    };
-    match greeting::decode(&answer.succession).filter(|_| answer.may_return) {
-        Some(succession) => context.join_again(succession, address),
-        None => context.fail(Fatal::Removed(format!(
-            "{address} reports that this node was removed from cluster `{}`",
-            context.options.scope
-        ))),
     }
 }

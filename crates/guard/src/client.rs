@@ -44,7 +44,7 @@ pub enum ConnectError {
     Call(#[from] GuardCallError),
     /// The guard does not support the agent's version of the messages.
     #[error("the guard rejected the agent: {0}")]
-    Refused(crate::wire::Refusal),
+    Refused(crate::terms::Refusal),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -303,7 +303,7 @@ mod tests {
         for FromAgent { id, request } in requests {
             let reply = match request {
                 Request::Status => Reply::Done,
-                Request::Shutdown => Reply::Refused(crate::wire::Refusal::Shutdown),
+                Request::Shutdown => Reply::Refused(crate::terms::Refusal::Shutdown),
                 _ => continue,
             };
             far.write_all(&encode(&FromGuard::Reply { id, reply }).unwrap()).unwrap();

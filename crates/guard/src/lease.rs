@@ -12,7 +12,7 @@ use std::time::Duration;
 use howdah_core::{BootInstant, Epoch};
 use howdah_os::clock::Reading;
 
-use crate::wire::{Armed, Refusal};
+use crate::terms::{Armed, Refusal};
 
 /// If `Reading::suspended` grows by more than this, the machine was suspended. Less is jitter.
 const SUSPEND: Duration = Duration::from_millis(50);

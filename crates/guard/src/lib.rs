@@ -37,6 +37,7 @@ mod signal_file;
 mod spawn;
 pub mod support;
 mod sys;
+pub mod terms;
 mod version1;
 pub mod vip;
 pub mod watchdog;

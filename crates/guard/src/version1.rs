@@ -50,7 +50,8 @@ mod tests {
     use howdah_core::Epoch;
 
     use super::*;
-    use crate::wire::{Armed, KillPath};
+    use crate::terms::Armed;
+    use crate::wire::KillPath;
 
     const TOLERANCE: Duration = Duration::from_millis(100);
 

@@ -7,7 +7,7 @@ use howdah_core::cluster::command::{CastBallot, CloseElection, OpenElection, Ren
 use howdah_core::member::host::Arming;
 use howdah_core::member::lease::{ForGuard, Lease};
 use howdah_core::{Ballot, Command, Incarnation, LeaderRecord, Nonce, Position, WallTime};
-use howdah_guard::wire::Armed;
+use howdah_guard::terms::Armed;
 use howdah_os::clock::Reading;
 
 use crate::act::{Act, kill_limit};

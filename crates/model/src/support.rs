@@ -12,7 +12,7 @@ use howdah_core::cluster::election::support::Terms;
 use howdah_core::safety_rules::{SafetyRules, safety_rules};
 use howdah_core::{BootInstant, Command, Epoch, Incarnation, Nonce, Settings, WallTime};
 use howdah_guard::support::promise::{Backing, Beat, Margins, Promise};
-use howdah_guard::wire::Armed;
+use howdah_guard::terms::Armed;
 use stateright::{Model, Property};
 
 use crate::log::{LogState, Violation};

@@ -14,12 +14,12 @@ use howdah_rpc::access::Access;
 use howdah_rpc::peer_client::RemoteMember;
 use tokio::sync::watch;
 
+use crate::clock;
 use crate::local_commands::LocalCommands;
-use crate::observations::{self, Observations};
+use crate::observations::Observations;
 use crate::problems::Problems;
 use crate::statuses::StatusStore;
 use crate::supervisor::Supervisor;
-use crate::{clock, journal, peers};
 
 /// This member, apart from its PostgreSQL.
 pub struct NodeHandle {
@@ -38,7 +38,7 @@ pub struct NodeHandle {
     pub tasks: Supervisor,
     /// Sends commands to the control loop.
     pub commands: LocalCommands,
-    pub(crate) recorded: journal::Recorded,
+    pub(crate) recorded: crate::recorded::Recorded,
 }
 
 /// Why a command is not known to have been applied.
@@ -90,19 +90,8 @@ impl NodeHandle {
             observations: Observations::default(),
             problems,
             commands,
-            recorded: journal::Recorded::default(),
+            recorded: crate::recorded::Recorded::default(),
         }
-    }
-
-    /// Starts Raft, and receives the status of the other members. The gRPC server must be running.
-    pub fn start(self: &Arc<Self>) {
-        self.log.start_with(|name, task| self.tasks.spawn(name, task, |task| task()));
-        self.tasks.spawn("status of the members", self.clone(), peers::run);
-        self.tasks.spawn("problems of the group", self.clone(), crate::group::report_problems);
-        self.tasks.spawn("presence of the members", self.clone(), journal::record_presence);
-        self.tasks.spawn("observations", self.clone(), observations::run);
-        self.tasks.spawn("procedures", self.clone(), crate::procedures::run_sequences);
-        self.tasks.spawn("howdah apply", self.clone(), crate::procedures::run_applies);
     }
 
     /// The replicated state as this member has applied it.

@@ -1,6 +1,5 @@
 //! Records events and outages in the replicated log. Nothing waits for this, and a failure affects no decision.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,47 +8,17 @@ use howdah_core::cluster::history::event::EventDetail;
 use howdah_core::cluster::history::incident::Incident;
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
-use howdah_core::{BootInstant, ClusterState, Command, Problem, WallTime, level};
-use parking_lot::Mutex;
+use howdah_core::{ClusterState, Command, Problem, WallTime, level};
 use tokio::time::{sleep, timeout};
 
 use crate::clock;
 use crate::handle::{NodeHandle, NotApplied, Proposer};
+use crate::recorded::REPEAT_AFTER;
 
-/// A fault that occurs again and again is recorded only this often in `REPEAT_AFTER`, because the log keeps a limited
-/// number of events.
-const REPETITIONS: usize = 5;
-const REPEAT_AFTER: Duration = Duration::from_secs(300);
 const PROPOSAL_LIMIT: Duration = Duration::from_secs(10);
 /// A member that has no contact with a majority keeps an entry for this time.
 const WAIT_LIMIT: Duration = Duration::from_secs(3600);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// When each kind of fault was last recorded.
-#[derive(Debug, Default)]
-pub(crate) struct Recorded(Mutex<BTreeMap<String, Vec<BootInstant>>>);
-
-impl Recorded {
-    fn is_repeated(&self, incident: &Incident, now: BootInstant) -> bool {
-        let kind = match incident {
-            Incident::ServerEnded(_) => "end".to_owned(),
-            Incident::Killed(_) | Incident::LeaseExpired => "kill".to_owned(),
-            Incident::ScriptFailed { script, .. } => format!("script {script}"),
-            _ => return false,
-        };
-        let mut recorded = self.0.lock();
-        // The guard and the agent can both report one kill.
-        let pause = if kind == "kill" { REPEAT_AFTER / REPETITIONS as u32 } else { Duration::ZERO };
-        let times = recorded.entry(kind).or_default();
-        times.retain(|at| now.since(*at) < REPEAT_AFTER);
-        let is_repeated =
-            times.len() >= REPETITIONS || times.last().is_some_and(|at| now.since(*at) < pause);
-        if !is_repeated {
-            times.push(now);
-        }
-        is_repeated
-    }
-}
 
 impl NodeHandle {
     /// Reports the failure of a script as an event, and as a problem until its next success.

@@ -6,14 +6,17 @@ mod group;
 mod handle;
 mod journal;
 mod local_commands;
+mod member_commands;
 mod observations;
 mod peers;
 mod problems;
 mod procedures;
+mod recorded;
 pub mod secrets;
 pub mod separate_proxies;
 mod statuses;
 mod supervisor;
+mod tasks;
 mod waiting;
 
 pub use handle::{NodeHandle, NotApplied, Proposer};

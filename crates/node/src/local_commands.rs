@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use howdah_core::MemberName;
 use howdah_core::cluster::operation::{LocalRefusal, OperationError, ReloadError, Reloaded};
-use howdah_core::provision::{Change, Objects};
+use howdah_core::provision::Objects;
 use howdah_core::text::Diagnostic;
-use howdah_rpc::peer_client::TaskResult;
+use howdah_rpc::convert::operation::TaskResult;
 use tokio::sync::{mpsc, oneshot};
-
-use crate::handle::NodeHandle;
 
 #[derive(Debug)]
 pub enum LocalCommand {
@@ -28,7 +25,7 @@ pub enum LocalCommand {
 }
 
 /// Time limit for a task of another member. To create a database, PostgreSQL copies the template.
-const TASK_LIMIT: Duration = Duration::from_secs(300);
+pub(crate) const TASK_LIMIT: Duration = Duration::from_secs(300);
 
 /// A command, and the channel on which the control loop reports whether it accepts the command.
 pub type PendingCommand = (LocalCommand, oneshot::Sender<Result<(), LocalRefusal>>);
@@ -74,78 +71,5 @@ impl LocalCommands {
         let (answer, answered) = oneshot::channel();
         self.send(LocalCommand::Reload(answer)).await.map_err(refused)?;
         answered.await.unwrap_or(Err(refused(LocalRefusal::Stopping)))
-    }
-}
-
-impl NodeHandle {
-    /// Returns when the member has accepted to replace its data.
-    pub async fn request_reinit(&self, member: &MemberName) -> Result<(), OperationError> {
-        if *member == self.me {
-            return self
-                .commands
-                .send(LocalCommand::Reinit)
-                .await
-                .map_err(OperationError::RefusedByMember);
-        }
-        self.remote(member)?.reinit(self.timings().member_response).await
-    }
-
-    /// Returns when the member has accepted to restart its PostgreSQL.
-    pub async fn request_restart(&self, member: &MemberName) -> Result<(), OperationError> {
-        if *member == self.me {
-            return self
-                .commands
-                .send(LocalCommand::Restart)
-                .await
-                .map_err(OperationError::RefusedByMember);
-        }
-        self.remote(member)?.restart(self.timings().member_response).await
-    }
-
-    /// Asks the leader to imitate a failure of its machine, for a failover drill. Returns when it has accepted the request.
-    pub async fn request_failure(&self, member: &MemberName) -> Result<(), OperationError> {
-        if *member == self.me {
-            return self
-                .commands
-                .send(LocalCommand::FailForDrill)
-                .await
-                .map_err(OperationError::RefusedByMember);
-        }
-        self.remote(member)?.fail_for_drill(self.timings().member_response).await
-    }
-
-    /// Returns when the member is about to replace its agent.
-    pub async fn request_new_agent(&self, member: &MemberName) -> Result<(), OperationError> {
-        let result = match *member == self.me {
-            true => self.commands.task(LocalCommand::RestartAgent).await,
-            false => self.remote(member)?.restart_agent(TASK_LIMIT).await?,
-        };
-        result.map(drop).map_err(|cause| OperationError::FailedOn { member: member.clone(), cause })
-    }
-
-    /// Returns the changes that the leader has made, or would make.
-    pub async fn provision(
-        &self,
-        objects: Objects,
-        dry_run: bool,
-    ) -> Result<Vec<Change>, OperationError> {
-        let member = self.state().held().ok_or(OperationError::NoLeader)?.holder.clone();
-        let result = match member == self.me {
-            true => {
-                self.commands
-                    .task(|result| LocalCommand::Provision { objects, dry_run, result })
-                    .await
-            }
-            false => self.remote(&member)?.provision(&objects, dry_run, TASK_LIMIT).await?,
-        };
-        result.map_err(|cause| OperationError::FailedOn { member, cause })
-    }
-
-    /// Returns when the member has reloaded its configuration.
-    pub async fn request_reload(&self, member: &MemberName) -> Result<Reloaded, ReloadError> {
-        if *member == self.me {
-            return self.commands.reload().await;
-        }
-        self.remote(member)?.reload(self.timings().member_response).await
     }
 }

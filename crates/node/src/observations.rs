@@ -2,18 +2,16 @@
 //! primary's clients.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::cluster::history::incident::Incident;
-use howdah_core::status::{ClientHistory, ClusterView, Detector, FileFacts, clock_problem};
+use howdah_core::status::{ClientHistory, ClusterView, FileFacts, clock_problem};
 use howdah_core::{EventDetail, MemberName, Problem, WallTime};
 use parking_lot::Mutex;
 
 use crate::clock;
-use crate::handle::NodeHandle;
 
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 /// A message that was delayed makes its sender's clock seem slow, so the highest of this many differences counts.
 const CLOCK_SAMPLES: usize = 8;
 /// A member flaps if the leader has lost contact with it this often within `FLAPPING_TIME`.
@@ -41,7 +39,7 @@ impl Observations {
         samples.push_front(sent_at.0.wrapping_sub(clock::wall().0).cast_signed());
     }
 
-    fn clock_problem(&self, view: &ClusterView<'_>) -> Option<Problem> {
+    pub(crate) fn clock_problem(&self, view: &ClusterView<'_>) -> Option<Problem> {
         let mut clocks = self.clocks.lock();
         clocks.retain(|name, _| view.recent_status(name).is_some());
         let highest = |(name, samples): (&MemberName, &VecDeque<i64>)| {
@@ -52,7 +50,7 @@ impl Observations {
 }
 
 /// Absences before the start of this agent do not count: an operator may have restarted it.
-fn flapping(view: &ClusterView<'_>, started: WallTime) -> Option<Problem> {
+pub(crate) fn flapping(view: &ClusterView<'_>, started: WallTime) -> Option<Problem> {
     let since = started.max(clock::wall() - FLAPPING_TIME);
     let absence = EventDetail::Incident(Incident::Unreachable);
     let events = view.state.events.iter();
@@ -60,17 +58,4 @@ fn flapping(view: &ClusterView<'_>, started: WallTime) -> Option<Problem> {
         events.filter(|it| it.at > since && it.member == *view.me && it.detail == absence).count();
     (count >= FLAPPING_COUNT)
         .then_some(Problem::Flapping { count, minutes: FLAPPING_TIME.as_secs() / 60 })
-}
-
-/// Runs until the agent ends.
-pub(crate) async fn run(node: Arc<NodeHandle>) {
-    let started = clock::wall();
-    loop {
-        tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
-        node.with_view(|view| {
-            node.observations.clients.lock().observe(view.now, view.clients());
-            node.problems.set(Detector::Clock, node.observations.clock_problem(view));
-            node.problems.set(Detector::Flapping, flapping(view, started));
-        });
-    }
 }

@@ -15,11 +15,11 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 
 use crate::certificate_info::{CertificateInfo, wall_clock};
-use crate::files::{self, FileError};
+use crate::files::{self, FileError, Paths};
 pub use crate::files::{CA_CERT, CA_KEY};
 use crate::identity::{Identity, IdentityError, Role};
-use crate::tls_store::Paths;
-use crate::{key_pair, pem};
+use crate::key_pair::{self, Issued};
+use crate::pem;
 
 /// Beginning of a CA's common name; the cluster's name follows.
 const SUBJECT: &str = "howdah CA of ";
@@ -56,13 +56,6 @@ pub struct CertificateRequest {
     /// DNS names and IP addresses of the server; empty for clients.
     pub hosts: Vec<String>,
     pub lifetime: Duration,
-}
-
-/// A certificate and its private key in PEM format.
-#[derive(Clone)]
-pub struct Issued {
-    pub cert: String,
-    pub key: String,
 }
 
 /// A CA certificate with its key.

@@ -96,7 +96,8 @@ fn key(scope: &str, password: &str) -> Result<KeyPair, rcgen::Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Identity, Paths, Role, TlsStore, check};
+    use crate::tls_store::check;
+    use crate::{Identity, Paths, Role, TlsStore};
 
     fn member(dir: &Path, password: &str, host: &str) -> Paths {
         let to = Renewal { paths: Paths::in_dir(dir), ca_key: dir.join(files::CA_KEY) };

@@ -158,6 +158,22 @@ pub fn stamps(paths: impl IntoIterator<Item: AsRef<Path>>) -> Stamps {
     paths.into_iter().map(|path| fs::metadata(path).ok().map(stamp)).collect()
 }
 
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Paths {
+    /// The trusted CAs; more than one while a CA is being replaced.
+    pub ca: PathBuf,
+    /// The certificate, followed by intermediate certificates.
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+impl Paths {
+    /// The standard file names in a directory.
+    pub fn in_dir(dir: &Path) -> Self {
+        Self { ca: dir.join(CA_CERT), cert: dir.join(CERT), key: dir.join(KEY) }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

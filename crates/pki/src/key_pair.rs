@@ -13,10 +13,8 @@ use std::path::{Path, PathBuf};
 
 use rustls::sign::CertifiedKey;
 
-use crate::ca::Issued;
-use crate::files::{self, FileError};
+use crate::files::{self, FileError, Paths};
 use crate::pem;
-use crate::tls_store::Paths;
 
 /// The steps of a replacement. A power failure can occur between any two of them.
 #[derive(Clone, Copy, Debug)]
@@ -122,6 +120,13 @@ fn match_each_other(cert: &str, key: &str) -> bool {
     };
     let provider = crate::crypto_provider();
     CertifiedKey::from_der(chain, key, &provider).is_ok()
+}
+
+/// A certificate and its private key in PEM format.
+#[derive(Clone)]
+pub struct Issued {
+    pub cert: String,
+    pub key: String,
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@
 mod access;
 pub mod ca;
 pub mod certificate_info;
-pub mod check;
 pub mod container;
 pub mod derived;
 pub mod files;
@@ -26,9 +25,10 @@ mod verify;
 pub use access::Access;
 pub use ca::{CaError, CertificateAuthority, CertificateRequest};
 pub use container::Container;
+pub use files::Paths;
 pub use identity::{Identity, Role};
 pub use renewal::Renewal;
-pub use tls_store::{Paths, TlsStore, TlsStoreError};
+pub use tls_store::{TlsStore, TlsStoreError};
 pub use token_client::TokenClientTls;
 pub use verify::describe_tls_error;
 

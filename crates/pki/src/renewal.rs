@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::ca::{CLOCK_TOLERANCE, CaError, CertificateAuthority, CertificateRequest};
 use crate::certificate_info::CertificateInfo;
+use crate::files::Paths;
 use crate::identity::IdentityError;
-use crate::tls_store::Paths;
 
 /// A certificate with a shorter lifetime would soon need the next renewal.
 const MIN_LIFETIME: Duration = Duration::from_secs(24 * 3600);

@@ -7,8 +7,9 @@ use std::path::Path;
 
 use howdah_pki::ca::{CA_KEY, CA_LIFETIME, LIFETIME};
 use howdah_pki::certificate_info::in_file;
+use howdah_pki::tls_store::check;
 use howdah_pki::{
-    CertificateAuthority, CertificateRequest, Identity, Paths, Role, TlsStore, check, files,
+    CertificateAuthority, CertificateRequest, Identity, Paths, Role, TlsStore, files,
 };
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

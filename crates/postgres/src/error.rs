@@ -1,7 +1,8 @@
 //! Why a request to the local PostgreSQL or its guard failed.
 
 use howdah_guard::client::GuardCallError;
-use howdah_guard::wire::{Refusal, Reply};
+use howdah_guard::terms::Refusal;
+use howdah_guard::wire::Reply;
 use howdah_pgdata::session::SessionError;
 
 /// The text is a message for the operator.

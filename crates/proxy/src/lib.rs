@@ -33,7 +33,6 @@ mod sessions;
 mod silent_standbys;
 mod startup;
 mod threads;
-mod waiting;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

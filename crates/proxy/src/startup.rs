@@ -21,10 +21,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::counters::Counters;
 use crate::error_response::{self, CANNOT_CONNECT_NOW, ErrorResponse, PROTOCOL_VIOLATION};
+use crate::listener::waiting::Client;
 use crate::listener::{Listener, NoServer, Server, Target};
 use crate::packet::{self, StartupRequest};
 use crate::response_filter::ResponseFilter;
-use crate::waiting::Client;
 use crate::{Kind, admission, cancel, connect, header};
 
 /// How long a client may take for each packet. PostgreSQL's own authentication_timeout is one

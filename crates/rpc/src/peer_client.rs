@@ -12,6 +12,7 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use crate::convert::decode_refusal;
+use crate::convert::operation::TaskResult;
 use crate::peer::peer_client::PeerClient;
 use crate::peer::{
     CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest, FetchUpgradeRequest,
@@ -19,9 +20,6 @@ use crate::peer::{
     WatchRequest,
 };
 use crate::status_stream::StatusStream;
-
-/// What a member has changed, or why it could not.
-pub type TaskResult = Result<Vec<howdah_core::provision::Change>, Diagnostic>;
 
 /// Another member of the cluster `scope`.
 pub struct RemoteMember {

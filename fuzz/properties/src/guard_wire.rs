@@ -5,7 +5,8 @@ use std::time::Duration;
 use howdah_core::{BootInstant, Epoch};
 use howdah_guard::fuzzing::request;
 use howdah_guard::lease::Lease;
-use howdah_guard::wire::{Armed, Frames, FromAgent, FromGuard, Request, encode};
+use howdah_guard::terms::Armed;
+use howdah_guard::wire::{Frames, FromAgent, FromGuard, Request, encode};
 use howdah_os::clock::Reading;
 
 /// Input: messages as JSON, one per line; or a byte with the length of the pieces, and a raw

@@ -19,8 +19,8 @@ use howdah_core::{ClusterState, Problem, WallTime};
 use howdah_node::NodeHandle;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::files::{Stamps, stamps};
-use howdah_pki::tls_store::{Loaded, TlsStoreError};
-use howdah_pki::{Identity, Renewal, Role, TlsStore, check};
+use howdah_pki::tls_store::{Loaded, TlsStoreError, check};
+use howdah_pki::{Identity, Renewal, Role, TlsStore};
 use howdah_postgres::local::LocalPostgres;
 
 /// The files are checked this often, so that no command is required after they were replaced.

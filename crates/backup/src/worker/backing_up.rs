@@ -11,9 +11,9 @@ use howdah_core::status::ClusterView;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{QUERY_LIMIT, TICK, Worker, store};
+use super::{QUERY_LIMIT, TICK, Worker};
 use crate::progress::Meter;
-use crate::{BackupError, BackupOrder, Engine, Remote, Result};
+use crate::{BackupError, BackupOrder, Engine, Remote, Result, store};
 
 /// Time limit for the start of the leader's server.
 const SERVER_LIMIT: Duration = Duration::from_secs(10);

@@ -11,9 +11,9 @@ use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use tokio::time::{Instant, timeout};
 
-use super::{Worker, own_epoch, propose, store};
+use super::{Worker, own_epoch, propose};
 use crate::judgement::{Judgement, judge};
-use crate::{Contents, Engine, Result, Scope};
+use crate::{Contents, Engine, Result, Scope, store};
 
 const INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(5);

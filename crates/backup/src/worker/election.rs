@@ -18,10 +18,9 @@ use howdah_postgres::actions::fetch_wal::{self, Incoming};
 use howdah_postgres::error::RequestError;
 use howdah_postgres::local::LocalPostgres;
 
-use super::store;
 use crate::pgbackrest::PgBackRest;
 use crate::recovery::working_segments;
-use crate::{BackupError, Engine, Result, create_dir, file_name};
+use crate::{BackupError, Engine, Result, create_dir, file_name, store};
 
 /// A store that has the segment in which the candidate's WAL ends.
 struct Source<'a> {

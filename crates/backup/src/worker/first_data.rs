@@ -11,11 +11,11 @@ use howdah_pgdata::files;
 use howdah_postgres::actions::rebuild;
 use howdah_postgres::source;
 
-use super::{LocalBackups, settings, store};
+use super::{LocalBackups, settings};
 use crate::choice::{Offer, Opened, Planner};
 use crate::pgbackrest::PgBackRest;
 use crate::plan::Request;
-use crate::{BackupError, Engine, Result, Scope};
+use crate::{BackupError, Engine, Result, Scope, store};
 
 const ACCEPT_GAP: &str = "`backup.bootstrap.accept_gap: true`";
 

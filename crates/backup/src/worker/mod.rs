@@ -19,7 +19,6 @@ mod server;
 mod settings;
 mod stand_in;
 mod standby;
-pub mod store;
 pub mod survivor;
 mod tasks;
 
@@ -241,7 +240,7 @@ impl Worker {
     }
 
     fn engine(&self) -> Result<PgBackRest> {
-        store::engine(&self.node, &self.config, self.postgres.install().major)
+        crate::store::engine(&self.node, &self.config, self.postgres.install().major)
     }
 
     fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
@@ -260,7 +259,7 @@ impl Worker {
 
     /// The archive and the cluster's history, if this member has the same destination.
     fn archive_of(&self, state: &ClusterState) -> Option<(Archive, WalPath)> {
-        store::archive(&self.config, state)
+        crate::store::archive(&self.config, state)
     }
 
     fn publish(&self, change: impl FnOnce(&mut BackupFacts)) {

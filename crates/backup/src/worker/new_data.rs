@@ -13,12 +13,12 @@ use howdah_postgres::error::RequestError;
 use howdah_postgres::source;
 use tokio::time::Instant;
 
+use super::LocalBackups;
 use super::first_data::{restore_other_cluster, restore_source};
-use super::{LocalBackups, store};
 use crate::pgbackrest::PgBackRest;
 use crate::progress::Meter;
 use crate::recovery::{Route, Site};
-use crate::{BackupError, Result, Scope, file_name, wal};
+use crate::{BackupError, Result, Scope, file_name, store, wal};
 
 /// If data from a backup has not helped, the next attempts within this time copy the leader.
 const COPY_PAUSE: Duration = Duration::from_secs(3600);

@@ -11,9 +11,9 @@ use howdah_core::{ClusterState, Epoch, Lsn};
 use howdah_node::{clock, secrets};
 use tokio::time::timeout;
 
-use super::{Worker, propose, store};
+use super::{Worker, propose};
 use crate::pgbackrest::PgBackRest;
-use crate::{BackupError, Engine, Result, Scope};
+use crate::{BackupError, Engine, Result, Scope, store};
 
 /// The second store waits this long for the first one to be opened, so that the two can be compared.
 const OPENING_LIMIT: Duration = Duration::from_secs(15);

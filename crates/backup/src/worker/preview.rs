@@ -7,10 +7,10 @@ use howdah_core::status::BackupFacts;
 use howdah_core::{Lsn, MemberName};
 use howdah_node::NodeHandle;
 
-use super::{flush, store};
+use super::flush;
 use crate::choice::{self, Offer, Opened, Planner};
 use crate::plan::Request;
-use crate::{BackupError, Result, Scope};
+use crate::{BackupError, Result, Scope, store};
 
 pub struct Preview<'a> {
     pub offer: Offer<'a>,

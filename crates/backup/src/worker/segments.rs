@@ -11,9 +11,9 @@ use howdah_node::clock;
 use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::wal::history;
 
-use super::{Worker, propose, store};
+use super::{Worker, propose};
 use crate::branches::Restored;
-use crate::{Engine, Result, Scope, create_dir, file_name, store_dir};
+use crate::{Engine, Result, Scope, create_dir, file_name, store, store_dir};
 
 /// The offset of `xlp_pageaddr` in the header of a page.
 const PAGE_ADDRESS: u64 = 8;

@@ -10,8 +10,8 @@ use howdah_pgdata::data::layout::tablespace_links;
 use howdah_pgdata::data::swap;
 use tokio::time::sleep;
 
-use super::{TICK, Worker, store};
-use crate::{Engine, Result, scripts};
+use super::{TICK, Worker};
+use crate::{Engine, Result, scripts, store};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The published free space changes in these steps.

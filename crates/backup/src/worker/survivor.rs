@@ -17,10 +17,9 @@ use howdah_pgdata::files;
 use howdah_pgdata::wal::history;
 use howdah_postgres::local::LocalPostgres;
 
-use super::store;
 use crate::branches::Branch;
 use crate::pgbackrest::PgBackRest;
-use crate::{BackupError, Engine, Result, Scope, file_name, wal, work_dir};
+use crate::{BackupError, Engine, Result, Scope, file_name, store, wal, work_dir};
 
 /// A store that makes no progress for this time counts as unreachable.
 const STALL_LIMIT: Duration = Duration::from_secs(30);

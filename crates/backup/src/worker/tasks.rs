@@ -9,14 +9,14 @@ use howdah_core::text::Diagnostic;
 use howdah_node::clock;
 use tokio::time::sleep;
 
-use super::{TICK, Worker, flush, propose, store};
+use super::{TICK, Worker, flush, propose};
 use crate::branches::Branch;
 use crate::forecast::forecast;
 use crate::pgbackrest::STALL;
 use crate::plan::{Planning, Reader, Request};
 use crate::progress::Meter;
 use crate::recovery::Site;
-use crate::{BackupError, Engine, Result, Scope, drill, file_name};
+use crate::{BackupError, Engine, Result, Scope, drill, file_name, store};
 
 /// A drill restores the state of this long ago.
 const DRILL_AGE_MS: u64 = 600_000;

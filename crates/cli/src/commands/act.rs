@@ -10,10 +10,8 @@ use tonic::Streaming;
 use crate::args::Format;
 use crate::client::Reached;
 use crate::failure::{DONE, Failure, REFUSED};
+use crate::follow::LOST_CONNECTION;
 use crate::output::{self, progress, status};
-
-pub(super) const LOST_CONNECTION: &str = "lost the connection to the member before the command ended; the operation may \
-                               continue; `howdah list` shows the current state";
 
 /// How the user confirms a command.
 pub(super) enum Confirm<'a> {
@@ -88,16 +86,6 @@ pub(super) fn say(format: Format, line: &str) -> Result<(), Failure> {
 
 pub(super) fn say_lines(format: Format, text: &str) -> Result<(), Failure> {
     text.lines().try_for_each(|line| say(format, line))
-}
-
-/// Returns the last step, and prints none.
-pub(crate) async fn result(mut stream: Streaming<Progress>) -> Result<Progress, Failure> {
-    while let Some(step) = stream.message().await? {
-        if step.finished {
-            return Ok(step);
-        }
-    }
-    Err(Failure::Error(LOST_CONNECTION.to_owned()))
 }
 
 /// Prints the steps until the last one. Returns `REFUSED` if the command was not completed.

@@ -12,10 +12,10 @@ use howdah_core::report::ClusterReport;
 use howdah_core::status::MemberReport;
 
 use super::act::{Confirm, confirm, say};
-use super::agent::config_file;
 use crate::args::Global;
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure};
+use crate::own_files::config_file;
 
 #[derive(Debug, clap::Args)]
 pub struct AdoptArgs {

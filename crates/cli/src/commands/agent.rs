@@ -1,10 +1,10 @@
 //! `howdah agent`, which the guard starts. The command is hidden.
 
 use std::io::IsTerminal;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use howdah_agent::Program;
-use howdah_config::{Config, DEFAULT_PATH, LogConfig};
+use howdah_config::{Config, LogConfig};
 use howdah_guard::client::{ConnectError, GuardClient};
 use howdah_guard::orphans::kill_postgres_of;
 use tracing_subscriber::EnvFilter;
@@ -13,6 +13,7 @@ use crate::args::{Global, LogFormat};
 use crate::failure::Failure;
 use crate::log_files::WithFiles;
 use crate::log_writer::LogWriter;
+use crate::own_files::config_file;
 
 #[derive(Debug, clap::Args)]
 pub struct AgentArgs {
@@ -47,11 +48,6 @@ pub(super) fn run(global: &Global, args: &StartedAgentArgs) -> Result<u8, Failur
     let code = howdah_agent::run(config, Program::new(args.installed.clone()), guard, events) as u8;
     log.finish();
     Ok(code)
-}
-
-/// The path of this machine's configuration: `--config`, or the default.
-pub(super) fn config_file(global: &Global) -> PathBuf {
-    global.config.clone().unwrap_or_else(|| Path::new(DEFAULT_PATH).to_owned())
 }
 
 /// The command line overrides the format in the configuration, and HOWDAH_LOG the level.

@@ -23,12 +23,13 @@ use howdah_rpc::control::{
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::act::{Confirm, LOST_CONNECTION, confirm, result, say, say_lines};
+use super::act::{Confirm, confirm, say, say_lines};
 use super::config::{overridden, overrides};
 use super::edit_config;
 use crate::args::{Format, Global, seconds};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
+use crate::follow::{LOST_CONNECTION, result};
 use crate::output::{self, settings};
 
 const HBA: &str = "postgresql.pg_hba";

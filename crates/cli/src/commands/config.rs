@@ -14,12 +14,12 @@ use howdah_guard::environment;
 use howdah_rpc::control::{ConfigHistoryRequest, EditConfigRequest, GetConfigRequest};
 use serde::Serialize;
 
-use super::agent::config_file;
 use crate::args::{CheckArgs, ConfigCommand, Global};
 use crate::client::{self, Client, Endpoints, Reached};
 use crate::failure::{DONE, Failure, USAGE};
 use crate::output;
 use crate::output::settings::VersionView;
+use crate::own_files::config_file;
 
 pub(super) async fn run(global: &Global, command: ConfigCommand) -> Result<u8, Failure> {
     match command {

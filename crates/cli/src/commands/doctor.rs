@@ -180,7 +180,9 @@ pub(super) fn local_problems(global: &Global) -> (Option<Config>, Vec<ProblemVie
             Severity::Warning,
             warnings.iter().map(FindingView::from_finding).collect(),
         ),
-        Err(_) if super::proxy::on_this_machine(global).is_some() => return (None, Vec::new()),
+        Err(_) if crate::proxy_machine::on_this_machine(global).is_some() => {
+            return (None, Vec::new());
+        }
         Err(ConfigError::Invalid { findings, .. }) => {
             (None, Severity::Error, findings.iter().map(FindingView::from_finding).collect())
         }

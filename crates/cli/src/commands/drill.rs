@@ -57,7 +57,7 @@ pub(super) async fn run(global: &Global, args: &DrillArgs) -> Result<u8, Failure
             after.filter(|it| Some(it) != before.as_ref()).map(|it| DrillView::from(&it).text());
         return output::print(&report.unwrap_or_default()).map(|()| code);
     }
-    let result = super::act::result(steps).await?;
+    let result = crate::follow::result(steps).await?;
     let after = reached.client.history(HistoryRequest {}).await?.into_inner().drills.pop();
     let drill =
         after.filter(|it| Some(it) != before.as_ref()).ok_or(Failure::Refused(result.text))?;

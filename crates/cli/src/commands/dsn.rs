@@ -139,7 +139,7 @@ fn ca_file(global: &Global) -> Option<PathBuf> {
     let given = global.keys.as_deref().map(|dir| Paths::in_dir(dir).ca).or(global.ca.clone());
     given
         .or_else(|| Some(local_config(global)?.tls?.ca))
-        .or_else(|| Some(super::proxy::on_this_machine(global)?.tls?.ca))
+        .or_else(|| Some(crate::proxy_machine::on_this_machine(global)?.tls?.ca))
 }
 
 /// The configuration of the member on this machine, if this user can read it.

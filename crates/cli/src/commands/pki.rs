@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use howdah_config::Config;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
-use howdah_pki::files::{CA_CERT, CA_KEY, CERT, KEY};
-use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role, derived, files};
+use howdah_pki::files::{self, CA_CERT, CA_KEY, CERT, KEY};
+use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role, derived};
 use serde::Serialize;
 
 use crate::args::{
@@ -15,8 +15,7 @@ use crate::args::{
 };
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
-
-use super::agent::config_file;
+use crate::own_files::config_file;
 
 fn error(why: impl std::fmt::Display) -> Failure {
     Failure::Error(why.to_string())

@@ -9,10 +9,11 @@ use howdah_core::text::list;
 use howdah_rpc::control::BeginProcedureRequest;
 use tokio::time::{Instant, sleep};
 
-use super::act::{LOST_CONNECTION, Printer, result, say};
+use super::act::{Printer, say};
 use crate::args::Format;
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure};
+use crate::follow::{LOST_CONNECTION, result};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// How long the client waits for a member that knows the progress.

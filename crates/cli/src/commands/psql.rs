@@ -11,7 +11,6 @@ use howdah_core::report::ClusterReport;
 use nix::unistd::{Uid, User, geteuid};
 
 use super::dsn::{local_config, target};
-use super::proxy;
 use crate::args::{DsnFormat, Global, PsqlArgs, TargetArgs};
 use crate::client;
 use crate::failure::Failure;
@@ -45,7 +44,7 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
                 false => password.clone_from(&superuser.password),
             }
         }
-    } else if let Some(config) = proxy::on_this_machine(global)
+    } else if let Some(config) = crate::proxy_machine::on_this_machine(global)
         && is_configured
         && !has_own_login(args, &config.superuser.0)
     {

@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::agent::config_file;
 use crate::args::{Global, seconds};
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
+use crate::own_files::config_file;
 
 const PAUSE: Duration = Duration::from_millis(250);
 const HTTP_LIMIT: Duration = Duration::from_secs(3);
@@ -62,7 +62,7 @@ async fn ask(global: &Global) -> Result<Option<String>, Failure> {
         return Ok(None);
     }
     let socket = Config::load(&config_file(global)).map(|(config, _)| config.control_socket());
-    match (socket, super::proxy::load(global)) {
+    match (socket, crate::proxy_machine::load(global)) {
         (Ok(socket), proxy) if socket.exists() || proxy.is_err() => {
             let address = format!("{SOCKET_PREFIX}{}", socket.display());
             Ok(ask_member(&Endpoints::new(vec![address], Access::Insecure)).await)

@@ -15,7 +15,6 @@ use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{BackupsRequest, BackupsResponse, RestoreRequest};
 use nix::unistd::{Gid, Uid, initgroups, setgid, setuid};
 
-use super::agent::config_file;
 use super::backup::ProgressLines;
 use super::block_on;
 use super::run::drop_to;
@@ -24,6 +23,7 @@ use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output::backups::PrivateServerView;
 use crate::output::{self, render};
+use crate::own_files::config_file;
 
 fn refused(why: impl std::fmt::Display) -> Failure {
     Failure::Refused(why.to_string())

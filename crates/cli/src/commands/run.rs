@@ -19,9 +19,9 @@ use howdah_rpc::access::Access;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Uid, User};
 
-use super::agent::config_file;
 use crate::args::{Global, LogFormat};
 use crate::failure::{Failure, INTERNAL};
+use crate::own_files::config_file;
 
 #[derive(Debug, clap::Args)]
 pub struct RunArgs {
@@ -109,13 +109,6 @@ pub(super) fn warn(warnings: &[Warning]) {
         // If stderr is closed, the warning is lost.
         let _ = writeln!(std::io::stderr(), "howdah: warning: {warning}");
     }
-}
-
-/// A private directory. `/dev/shm` is writable even in a read-only container, and is emptied when that stops.
-pub(super) fn scratch_dir() -> std::io::Result<tempfile::TempDir> {
-    let mut builder = tempfile::Builder::new();
-    builder.prefix("howdah-").permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-    builder.tempdir_in("/dev/shm").or_else(|_| builder.tempdir())
 }
 
 fn agent_args(file: OsString, log_format: Option<LogFormat>) -> Vec<OsString> {

@@ -7,11 +7,12 @@ use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{Progress, SwitchoverRequest};
 use howdah_rpc::convert::named;
 
-use super::act::{Confirm, confirm, follow, result, say_lines, show_cluster};
+use super::act::{Confirm, confirm, follow, say_lines, show_cluster};
 use super::schedule;
 use crate::args::{Format, Global, When};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
+use crate::follow::result;
 use crate::output;
 
 #[derive(Debug, clap::Args)]

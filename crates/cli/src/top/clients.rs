@@ -9,7 +9,6 @@ use howdah_core::text::plain;
 use howdah_rpc::control::ActionRequest;
 
 use super::{confirm, read_line};
-use crate::commands::act;
 use crate::failure::Failure;
 use crate::follow::Follower;
 
@@ -79,7 +78,7 @@ pub(super) async fn end_blocker(
     let run = async {
         let request = ActionRequest { query: session_action(chosen, only_statement) };
         let steps = members.fresh_client().await?.run_action(request).await?.into_inner();
-        act::result(steps).await.map(|last| last.text)
+        crate::follow::result(steps).await.map(|last| last.text)
     };
     writeln!(
         stdout(),

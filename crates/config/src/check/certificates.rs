@@ -1,7 +1,8 @@
 //! Checks the member's certificates and keys.
 
 use howdah_pki::files::FileError;
-use howdah_pki::{Access, TlsStore, TlsStoreError, check};
+use howdah_pki::tls_store::check;
+use howdah_pki::{Access, TlsStore, TlsStoreError};
 use nix::unistd::User;
 
 use super::Checker;

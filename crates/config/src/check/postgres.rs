@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use howdah_pgdata::conf::judge::{Judge, Parameters};
 use howdah_pgdata::conf::settings::replaces_tls;
 use howdah_pgdata::versions;
-use howdah_pki::check::pem_format;
+use howdah_pki::tls_store::check::pem_format;
 use nix::unistd::User;
 
 use super::Checker;

@@ -4,8 +4,9 @@ use howdah_core::Epoch;
 
 use super::Guard;
 use crate::log::log;
+use crate::terms::{Armed, Refusal};
 use crate::vip::VipProcess;
-use crate::wire::{Armed, Event, Refusal};
+use crate::wire::Event;
 
 /// The process that holds the address, and the epoch under which the agent has requested it.
 #[derive(Debug, Default)]

@@ -13,7 +13,8 @@ use super::kill::{KillReason, send};
 use crate::log::log;
 use crate::procfs::Scan;
 use crate::support::datagram::{self, Datagram};
-use crate::wire::{Event, Network, Refusal};
+use crate::terms::Refusal;
+use crate::wire::{Event, Network};
 
 /// A flood of datagrams must not delay the deadline.
 const DATAGRAMS_PER_TURN: usize = 64;

@@ -5,8 +5,9 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 use crate::frame::{FrameError, Frames, encode};
+use crate::terms::Refusal;
 use crate::version1::{self, Direction};
-use crate::wire::{FromGuard, Refusal, Reply, Request, VERSION};
+use crate::wire::{FromGuard, Reply, Request, VERSION};
 
 /// If more output than this is unread, the connection is considered broken. In bytes.
 const OUTPUT_MAX: usize = 16 << 20;

@@ -13,10 +13,10 @@ use super::kill::{KillReason, send};
 use super::link::Link;
 use crate::log::log;
 use crate::spawn::{self, Program};
+use crate::terms::{Armed, Refusal};
 use crate::vip::VipProcess;
 use crate::wire::{
-    Armed, Postmaster, ProcessInfo, Refusal, Reply, Request, StartPostgres, Status, VERSION,
-    VERSION_MIN,
+    Postmaster, ProcessInfo, Reply, Request, StartPostgres, Status, VERSION, VERSION_MIN,
 };
 use crate::{lock_file, procfs, signal_file};
 

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use howdah_core::cluster::election::support::{SupportReport, Terms};
 use howdah_core::{BootInstant, ClusterState, Epoch, Incarnation, MemberName};
 
-use crate::wire::{Armed, Refusal};
+use crate::terms::{Armed, Refusal};
 pub use pace::Pace;
 use pace::{Listener, Rounds};
 use promise::{Backing, Beat, Margins, Promise};

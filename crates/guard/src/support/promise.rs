@@ -10,7 +10,7 @@ use howdah_core::{
     BootInstant, CLOCK_RATE_ERROR_PERCENT, Epoch, Incarnation, MemberName, holder_share,
 };
 
-use crate::wire::{Armed, Refusal};
+use crate::terms::{Armed, Refusal};
 
 /// The leader's request for support. An answer repeats it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

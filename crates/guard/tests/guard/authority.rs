@@ -4,7 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use howdah_core::Epoch;
-use howdah_guard::wire::{Event, Refusal, Reply, Request};
+use howdah_guard::terms::Refusal;
+use howdah_guard::wire::{Event, Reply, Request};
 
 use crate::member::{LIMIT, Member, until};
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use howdah_backup::judgement::judge;
-use howdah_backup::worker::{choose_runner, store, why_standby_cannot_back_up};
-use howdah_backup::{BackupError, Scope, choice};
+use howdah_backup::worker::{choose_runner, why_standby_cannot_back_up};
+use howdah_backup::{BackupError, Scope, choice, store};
 use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_core::cluster::backup::wal::WalPath;

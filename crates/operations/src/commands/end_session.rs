@@ -5,7 +5,7 @@ use howdah_core::status::{Blocker, ClusterView};
 use howdah_core::text::Diagnostic;
 use howdah_core::{WallTime, level};
 use howdah_postgres::local::LocalPostgres;
-use howdah_rpc::peer_client::TaskResult;
+use howdah_rpc::convert::operation::TaskResult;
 
 use crate::local::Local;
 use crate::runner::{Outcome, Perform, Run};

@@ -4,7 +4,7 @@
 
 mod facts;
 mod history;
-mod operation;
+pub mod operation;
 mod report;
 mod status;
 

@@ -6,7 +6,6 @@ use howdah_core::forecast::{Check, Precondition};
 use howdah_core::progress::{Ending, Progress};
 use howdah_core::text::Diagnostic;
 
-use crate::peer_client::TaskResult;
 use crate::{control, peer};
 
 impl From<Progress> for control::Progress {
@@ -181,3 +180,6 @@ impl From<peer::ReloadResponse> for Result<Reloaded, ReloadError> {
         Ok(Reloaded { applied, needs_restart, needs_howdah_restart, ignored })
     }
 }
+
+/// What a member has changed, or why it could not.
+pub type TaskResult = Result<Vec<howdah_core::provision::Change>, Diagnostic>;

@@ -15,9 +15,9 @@ use serde_json::Value;
 use super::{cluster_settings, overrides, position};
 use crate::args::Global;
 use crate::client::{self, Endpoints};
-use crate::commands::agent::config_file;
 use crate::failure::{DONE, Failure};
 use crate::output;
+use crate::own_files::config_file;
 
 /// The output for programs. Fields may be added, but not renamed.
 #[derive(Serialize)]

@@ -29,7 +29,7 @@ pub(super) fn ensure() -> Result<(), Failure> {
     let library =
         library().ok_or_else(|| unusable("install nss_wrapper (libnss-wrapper)".to_owned()))?;
     let write = || {
-        let dir = super::scratch_dir()?.keep();
+        let dir = crate::own_files::scratch_dir()?.keep();
         fs::write(
             dir.join("passwd"),
             format!("postgres:x:{uid}:{gid}::/var/lib/postgresql:/bin/sh\n"),

@@ -1,6 +1,6 @@
 //! What the survivors and the archive have.
 
-use howdah_backup::worker::store;
+use howdah_backup::store;
 use howdah_backup::worker::survivor::Archived;
 use howdah_config::sections::backup::BackupConfig;
 use howdah_consensus::Survey;

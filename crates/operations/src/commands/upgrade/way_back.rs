@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use howdah_backup::worker::store;
+use howdah_backup::store;
 use howdah_core::cluster::activity::Request;
 use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};

@@ -15,7 +15,7 @@ use howdah_core::member::{Config, Identity, Member};
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Epoch, Incarnation, Lsn, MemberName, Position, Timeline};
 use howdah_guard::lease::Lease;
-use howdah_guard::wire::Refusal;
+use howdah_guard::terms::Refusal;
 use howdah_os::clock::Reading;
 
 use super::procedures::Runners;

@@ -6,7 +6,7 @@ use howdah_core::member::UpgradeStep;
 use howdah_core::member::host::{Answer, Arming, Effect, End, Request, TaskId, Upstream};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, MemberName, Position, Timeline};
-use howdah_guard::wire::Armed;
+use howdah_guard::terms::Armed;
 
 use super::host::{GUARD_LIMIT, Machine, Running, reading};
 use crate::sim::{STEP, Sim};

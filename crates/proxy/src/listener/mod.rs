@@ -3,6 +3,8 @@
 //! Waiting connections get a server in the order in which they arrived, [`CONCURRENT_CONNECTS`] at
 //! a time.
 
+pub mod waiting;
+
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
@@ -15,6 +17,7 @@ use howdah_core::options::proxy::{Kind, Limits};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
+use waiting::{Client, Wait};
 
 use crate::admission::Admission;
 use crate::connect::Connector;
@@ -24,7 +27,6 @@ use crate::login;
 use crate::login_queue::Turn;
 use crate::route::{Candidate, Routes, Write};
 use crate::sessions::{Fitness, Session, Sessions};
-use crate::waiting::{Client, Wait};
 
 /// How many connections try to reach a server at the same time. The others wait in a queue.
 const CONCURRENT_CONNECTS: usize = 16;

@@ -2,12 +2,15 @@
 //!
 //! An identity is written to disk before it is sent to other nodes. There is one channel for each address.
 
+pub mod greeting;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use greeting::Heard;
 use howdah_core::ClusterState;
 use howdah_core::cluster::membership::JoinRefusal;
 use howdah_core::cluster::succession::LastEntry;
@@ -19,7 +22,6 @@ use tonic::transport::Channel;
 
 use crate::Options;
 use crate::ack_history::AckHistory;
-use crate::greeting::{self, Heard};
 use crate::memory::Memory;
 use crate::store::{Applied, Identity, StoreHandle};
 use crate::types::MAX_MESSAGE_BYTES;

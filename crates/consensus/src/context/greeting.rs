@@ -14,7 +14,6 @@ use tokio::time::Instant;
 
 use crate::context::{Fatal, NodeContext, lock};
 use crate::store::{Identity, Referral, Start, Successor};
-use crate::succession;
 
 /// Nodes that are apart greet each other every few seconds. After this time, a greeting no longer counts.
 const REMEMBERED_FOR: Duration = Duration::from_secs(20);
@@ -133,7 +132,7 @@ impl NodeContext {
             None => {}
             Some(Reaction::Join(group)) => self.join_again(group, address),
             Some(Reaction::AdoptAgain(at)) => {
-                self.end_after(|| succession::request_adoption(&self.options, at))
+                self.end_after(|| crate::adoption::request_adoption(&self.options, at))
             }
             Some(Reaction::Stop(rival)) => self.stop(rival).await,
             Some(Reaction::Report(rival)) => lock(&self.heard).note(Apart::Running(rival)),

@@ -4,6 +4,8 @@
 //! rejected and the previous ones remain in use. Open connections keep the configuration with which they began, but end
 //! if the client's certificate is no longer valid ([`CertificateValidity`]).
 
+pub mod check;
+
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Instant, SystemTime};
@@ -17,26 +19,10 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use crate::certificate_info::{CertificateInfo, wall_clock};
-use crate::files::{self, CA_CERT, CERT, FileError, KEY};
+use crate::files::{self, FileError, Paths};
 use crate::identity::{Identity, IdentityError};
 use crate::verify::{ClientVerifier, ServerVerifier, identity};
-use crate::{check, key_pair, pem};
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Paths {
-    /// The trusted CAs; more than one while a CA is being replaced.
-    pub ca: PathBuf,
-    /// The certificate, followed by intermediate certificates.
-    pub cert: PathBuf,
-    pub key: PathBuf,
-}
-
-impl Paths {
-    /// The standard file names in a directory.
-    pub fn in_dir(dir: &Path) -> Self {
-        Self { ca: dir.join(CA_CERT), cert: dir.join(CERT), key: dir.join(KEY) }
-    }
-}
+use crate::{key_pair, pem};
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsStoreError {
@@ -246,7 +232,7 @@ impl TlsStore {
     /// If the files cannot be written. They then stay as they are.
     pub fn save_certificate(&self) -> Result<(), FileError> {
         let [_, cert, key] = self.current().texts.0.clone();
-        crate::key_pair::write(&self.paths, &crate::ca::Issued { cert, key })
+        crate::key_pair::write(&self.paths, &crate::key_pair::Issued { cert, key })
     }
 
     pub fn paths(&self) -> &Paths {
