@@ -99,8 +99,11 @@ impl Callbacks {
 }
 
 async fn watch(node: &Arc<NodeHandle>, agent_ends: &Notify) {
-    let (mut own, mut configured) = (node.statuses.own_changes(), node.current_config.subscribe());
-    let (mut reported, mut of_state, mut of_reload) = (Reported::default(), None, None);
+    let mut own = node.statuses.own_changes();
+    let mut configured = node.current_config.subscribe();
+    let mut reported = Reported::default();
+    let mut of_state = None;
+    let mut of_reload = None;
     loop {
         let (callback, running) = tokio::select! {
             biased;

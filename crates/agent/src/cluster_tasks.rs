@@ -21,7 +21,8 @@ pub(crate) fn start(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>
 
 /// Starts the tasks for `apply_file` and for Kubernetes.
 fn keep_in_force(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
-    let (config, tasks) = (&node.config, &node.tasks);
+    let config = &node.config;
+    let tasks = &node.tasks;
     if config.finds_zone() {
         tasks.spawn("zone of the pod", node.clone(), kubernetes::pod::find_zone);
     }

@@ -49,7 +49,8 @@ fn start_as_root() -> &'static str {
 
 /// `major` is the version of PostgreSQL's programs.
 pub fn prepare(config: &Config, major: u32) -> Result<(), DirectoryError> {
-    let (data_dir, raft_dir) = (&config.postgresql.data_dir, &config.raft.data_dir);
+    let data_dir = &config.postgresql.data_dir;
+    let raft_dir = &config.raft.data_dir;
     let parent = data_dir.parent().unwrap_or(data_dir);
     let mut dirs = vec![(parent, "the member's files"), (raft_dir, "the replicated log")];
     let is_local = |store: &Store| match store {

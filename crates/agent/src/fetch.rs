@@ -71,7 +71,8 @@ async fn receive_piece(
 ) -> Result<(), RequestError> {
     let mut agent =
         context.node.remote(&donor.name).map_err(|why| RequestError::Failed(why.to_string()))?;
-    let (what, limit) = (format!("WAL from {}", donor.name), context.node.timings().donor_silence);
+    let what = format!("WAL from {}", donor.name);
+    let limit = context.node.timings().donor_silence;
     let mut file = incoming.begin(piece).await?;
     let request = agent.fetch_wal(donor.data_id, piece.timeline, piece.range.clone());
     receive(request, (&mut file, &incoming.path(piece)), limit, &what).await?;

@@ -26,7 +26,8 @@ pub async fn run(
     to: &MemberName,
     must_stop: bool,
 ) -> Result<Answer, RequestError> {
-    let (postgres, timings) = (&context.postgres, context.node.timings());
+    let postgres = &context.postgres;
+    let timings = context.node.timings();
     let pid = postgres.server.postmaster().await?;
     let session = postgres.sessions.any_session(timings.checkpoint_login).await?;
     let state = context.node.state();
@@ -60,7 +61,8 @@ pub async fn run(
 /// separate ones. The time is limited, because a PgBouncer pauses only when its clients' transactions have ended, and one of
 /// them may never end.
 pub async fn hold_connections(context: &Context, epoch: Epoch) {
-    let (node, timings) = (&context.node, context.node.timings());
+    let node = &context.node;
+    let timings = context.node.timings();
     node.statuses.update_proxy(|report| report.handing_over = true);
     let (members_hold, separate) = tokio::join!(
         until_members_hold(node, epoch),
@@ -74,7 +76,8 @@ pub async fn hold_connections(context: &Context, epoch: Epoch) {
 
 /// Returns false if a time limit has passed. A longer one applies while clients are logging in, and make progress.
 async fn until_members_hold(node: &NodeHandle, epoch: Epoch) -> bool {
-    let (began, timings) = (Instant::now(), node.timings());
+    let began = Instant::now();
+    let timings = node.timings();
     let look = |view: &ClusterView<'_>| {
         let statuses = view.state.members.keys().filter_map(|name| view.recent_status(name));
         // A member without an epoch never reports that it holds connections.
@@ -96,7 +99,8 @@ async fn until_members_hold(node: &NodeHandle, epoch: Epoch) -> bool {
 
 /// A requested restart of the primary holds connections, too. Other stops do not wait.
 pub async fn hold_for_restart(context: &Context) {
-    let (own, state) = (context.node.statuses.own(), context.node.state());
+    let own = context.node.statuses.own();
+    let state = context.node.state();
     if own.state == MemberState::Restarting
         && !own.in_recovery
         && let Some(record) =

@@ -65,7 +65,8 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     config.postgresql.hooks = new.postgresql.hooks;
     config.postgresql.pg_hba = new.postgresql.pg_hba;
     config.postgresql.pg_ident = new.postgresql.pg_ident;
-    let (roles, given) = (&mut config.postgresql.authentication, new.postgresql.authentication);
+    let roles = &mut config.postgresql.authentication;
+    let given = new.postgresql.authentication;
     if roles.replication.username == given.replication.username {
         roles.replication.password = given.replication.password;
     }
@@ -118,7 +119,8 @@ fn ignored_changes(old: &Config, new: &Config, state: &howdah_core::ClusterState
 
 /// The changed keys that do not require a restart of Howdah.
 fn reloadable_changes(old: &Config, new: &Config) -> Vec<String> {
-    let (before, after) = (&old.postgresql.parameters, &new.postgresql.parameters);
+    let before = &old.postgresql.parameters;
+    let after = &new.postgresql.parameters;
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     let mut keys: Vec<String> = names
         .into_iter()
@@ -146,7 +148,8 @@ fn reloadable_changes(old: &Config, new: &Config) -> Vec<String> {
     if old.postgresql.authentication.monitoring != new.postgresql.authentication.monitoring {
         keys.push("postgresql.authentication.monitoring".into());
     }
-    let (before, after) = (old.postgresql.hooks.all(), new.postgresql.hooks.all());
+    let before = old.postgresql.hooks.all();
+    let after = new.postgresql.hooks.all();
     let scripts: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
     keys.extend(scripts.into_iter().filter(|key| before.get(*key) != after.get(*key)).cloned());
     let tags: BTreeSet<&String> = old.tags.all.keys().chain(new.tags.all.keys()).collect();

@@ -325,7 +325,8 @@ fn start_tasks(
     context: &Arc<Context>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
 ) -> Result<(), StartError> {
-    let (tasks, postgres) = (&context.node.tasks, &context.postgres);
+    let tasks = &context.node.tasks;
+    let postgres = &context.postgres;
     // Fails only if the control loop has ended.
     let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
     let reporting = (postgres.probes.clone(), report.clone());

@@ -96,12 +96,16 @@ async fn withdraw((node, guard, mut reports): (Arc<NodeHandle>, GuardClient, Rep
 }
 
 async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Reports)) {
-    let (mut applied, mut is_silent) = (node.log.applied(), node.statuses.silence());
-    let (mut lookups, mut unanswered, mut known) = (BTreeMap::new(), BTreeMap::new(), None);
+    let mut applied = node.log.applied();
+    let mut is_silent = node.statuses.silence();
+    let mut lookups = BTreeMap::new();
+    let mut unanswered = BTreeMap::new();
+    let mut known = None;
     loop {
         let state = node.state();
         // During a drill, the leader imitates a failed machine.
-        let (sends, is_wanted) = (!*is_silent.borrow_and_update(), state.needs_beats());
+        let sends = !*is_silent.borrow_and_update();
+        let is_wanted = state.needs_beats();
         let peers =
             if sends { resolve(&node, &state, &mut lookups).await } else { BTreeMap::new() };
         let network =

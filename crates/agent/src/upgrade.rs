@@ -52,15 +52,17 @@ impl Drop for Running<'_> {
 }
 
 pub async fn run(context: &Context, id: u64, step: UpgradeStep) -> Result<Answer, RequestError> {
-    let (postgres, state, _running) = (&context.postgres, context.node.state(), Running(context));
+    let postgres = &context.postgres;
+    let state = context.node.state();
+    let _running = Running(context);
     match step {
         UpgradeStep::Prepare => {
             upgrade::prepare(postgres, id, attempt(&state, id)?.plan.to).await?
         }
         UpgradeStep::Stop => stop(context, attempt(&state, id)?).await?,
         UpgradeStep::Convert => {
-            let (epoch, end) =
-                (attempt(&state, id)?.epoch, hand_over::shutdown_end(context).await?.lsn);
+            let epoch = attempt(&state, id)?.epoch;
+            let end = hand_over::shutdown_end(context).await?.lsn;
             let archive =
                 async { context.backups.complete_archive(epoch, end).await.map_err(failed) };
             let (bundle, ()) = tokio::try_join!(upgrade::convert(postgres, id, end), archive)?;
@@ -99,7 +101,8 @@ async fn stop(context: &Context, attempt: &Attempt) -> Result<(), RequestError> 
 
 /// Does nothing on the leader.
 async fn fetch_bundle(context: &Context, id: u64) -> Result<(), RequestError> {
-    let (node, state) = (&context.node, context.node.state());
+    let node = &context.node;
+    let state = context.node.state();
     let Some(leader) = state.held().map(|record| &record.holder).filter(|it| **it != node.me)
     else {
         return Ok(());
@@ -125,7 +128,8 @@ pub async fn watch(context: Arc<Context>) {
 }
 
 async fn tidy(context: &Context) {
-    let (node, mut applied) = (&context.node, context.node.log.applied());
+    let node = &context.node;
+    let mut applied = context.node.log.applied();
     loop {
         let seen = node.state().upgrades.clone();
         let has_old = upgrade::tidy(&context.postgres).await;

@@ -45,7 +45,8 @@ impl Witness {
                 certificates::run(store, node, metrics, None)
             });
         }
-        let (mut changes, mut fatal) = (node.changes(), node.log.fatal());
+        let mut changes = node.changes();
+        let mut fatal = node.log.fatal();
         let mut sign_of_life = tokio::time::interval(SIGN_OF_LIFE_INTERVAL);
         let mut readiness = ReadinessHistory::default();
         loop {

@@ -36,7 +36,8 @@ impl Histogram {
     /// Returns the cumulative buckets with their upper bounds in seconds, the sum in seconds, and
     /// the count.
     pub fn read(&self) -> (Vec<(String, u64)>, f64, u64) {
-        let (mut below, mut buckets) = (0, Vec::new());
+        let mut below = 0;
+        let mut buckets = Vec::new();
         for (index, bucket) in self.buckets.iter().enumerate() {
             below += bucket.load(Ordering::Relaxed);
             let bound =

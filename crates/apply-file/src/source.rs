@@ -44,7 +44,8 @@ impl Source {
         let Some(name) = config_map else {
             let release = Some(path.with_file_name(release::FILE)).filter(|it| it.exists());
             let release = release.as_deref().map(read_text).transpose()?;
-            let (text, passwords) = (read_text(path)?, Vec::new());
+            let text = read_text(path)?;
+            let passwords = Vec::new();
             let mut source = Self { path: path.to_owned(), text, release, passwords, object: None };
             if source.text.contains("password_file") {
                 let roles = source.desired()?.objects.roles.into_values();
@@ -56,7 +57,8 @@ impl Source {
         let object = object.map_err(|why| why.to_string())?;
         let text = |key: &str| Some(object.as_ref()?["data"][key].as_str()?.to_owned());
         let missing = || format!("the ConfigMap {name} does not exist, or lacks {CHART_FILE}");
-        let (release, text) = (text(release::FILE), text(CHART_FILE).ok_or_else(missing)?);
+        let release = text(release::FILE);
+        let text = text(CHART_FILE).ok_or_else(missing)?;
         Ok(Self { path: path.to_owned(), text, release, passwords: Vec::new(), object })
     }
 

@@ -64,8 +64,9 @@ impl Steps<'_> {
             (Stage::Settings, None) => return Ok(()),
             _ => {}
         }
-        let (node, host, is_of_chart) =
-            (self.node, members::backup_host(self.node), self.release.is_some());
+        let node = self.node;
+        let host = members::backup_host(self.node);
+        let is_of_chart = self.release.is_some();
         let work = node.with_view(|view| {
             plan::work(view, stage, (desired, is_of_chart), host.as_ref(), clock::wall())
         });
@@ -94,7 +95,9 @@ impl Steps<'_> {
     }
 
     async fn settings(&self, mut document: Value) -> Result<(), Obstacle> {
-        let (node, caller, mut result) = (self.node, self.caller(), Ok(()));
+        let node = self.node;
+        let caller = self.caller();
+        let mut result = Ok(());
         let request = |document: &Value, seen| settings::replacement(document.to_string(), seen);
         let mut change = settings::checked(node, &request(&document, 0), &caller).await?.1;
         let old = node.state().settings.clone();
@@ -120,7 +123,8 @@ impl Steps<'_> {
 
     /// A role whose Secret is missing keeps its password, and delays no other role.
     async fn objects(&self, mut objects: Objects) -> Result<(), Obstacle> {
-        let (node, mut result) = (self.node, Ok(()));
+        let node = self.node;
+        let mut result = Ok(());
         for (name, role) in &mut objects.roles {
             let Some(release) = self.release else { break };
             let Some(source) = release.passwords.get(name) else { continue };
@@ -152,7 +156,8 @@ impl Steps<'_> {
 
     /// A leader only hands over. Its successor then removes it.
     async fn remove(&self, name: &MemberName, desired: &Desired) -> Result<(), Obstacle> {
-        let (node, caller) = (self.node, self.caller());
+        let node = self.node;
+        let caller = self.caller();
         if node.with_view(|view| view.leader() == Some(name)) {
             let can_lead = |name: &&String| {
                 let name = MemberName::from(name.as_str());
@@ -217,10 +222,9 @@ impl Steps<'_> {
             postgres: self.postgres.cloned(),
         };
         let steps = upgrade::start(local, &self.caller(), request);
-        let (mut steps, mut remarks) = (
-            steps.map_err(|why| Obstacle::Failed(format!("postgres.major: {}", why.message())))?,
-            Vec::new(),
-        );
+        let mut steps =
+            steps.map_err(|why| Obstacle::Failed(format!("postgres.major: {}", why.message())))?;
+        let mut remarks = Vec::new();
         while let Some(step) = steps.next().await {
             match step {
                 Progress::Step(step) => remarks.push(step.to_string()),

@@ -59,7 +59,9 @@ impl Planner<'_> {
     ) -> Result<Offer<'s>> {
         let stores = named(backup, name)?;
         let pending: Vec<_> = stores.iter().map(|store| self.ask(store, open(store))).collect();
-        let (mut offers, mut failures, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+        let mut offers = Vec::new();
+        let mut failures = Vec::new();
+        let mut answers = Vec::new();
         for ((opened, offer), store) in join_all(pending).await.into_iter().zip(&stores) {
             let failure = offer.as_ref().err().map(ToString::to_string);
             failures.extend(failure.iter().map(|why| match stores.len() {
@@ -126,15 +128,16 @@ impl Planner<'_> {
         (other, opened): (&BackupConfig, &Opened),
         failure: Option<String>,
     ) -> Result<()> {
-        let (own, other) = (chosen.store.name.as_str(), other.name.as_str());
+        let own = chosen.store.name.as_str();
+        let other = other.name.as_str();
         let what = match opened {
             Opened::Nothing(_) => return Ok(()),
             Opened::Unreadable(why) => format!(
                 "the {other} store cannot be read ({why}), and may have commits that the {own} store lacks; repair it"
             ),
             Opened::Archive(archive) => {
-                let (theirs, ours) =
-                    (&archive.1.catalog.segments, &chosen.contents.catalog.segments);
+                let theirs = &archive.1.catalog.segments;
+                let ours = &chosen.contents.catalog.segments;
                 let mut ends = chosen.plan.open_ends.iter();
                 let Some(segment) = ends.find_map(|range| theirs.first_missing_in(ours, range))
                 else {
@@ -163,7 +166,8 @@ impl Offer<'_> {
     /// For a time, a restore that is known to be complete is better, and then one with a later commit. Otherwise, a newer
     /// timeline is better and, unless the WAL reaches the target, more WAL.
     fn rank(&self, request: &Request) -> impl Ord + use<> {
-        let (plan, flawless) = (&self.plan, self.plan.backup.flaw.is_none());
+        let plan = &self.plan;
+        let flawless = self.plan.backup.flaw.is_none();
         let end = if plan.target == Target::Latest { plan.reach.end } else { Lsn(u64::MAX) };
         if let Target::Time(_) = request.target {
             let is_complete = plan.open_ends.is_empty() && plan.end.stop.is_some();

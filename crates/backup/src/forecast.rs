@@ -39,9 +39,12 @@ pub async fn forecast(
     plan: &Plan,
     catalog: &Catalog,
 ) -> Result<Forecast> {
-    let (site, size, end) = (reader.site, plan.path.segment_size, plan.end);
+    let site = reader.site;
+    let size = plan.path.segment_size;
+    let end = plan.end;
     let first = plan.backup.start.0 / size;
-    let (segments, mut samples) = (end.segment - first + 1, Vec::new());
+    let segments = end.segment - first + 1;
+    let mut samples = Vec::new();
     let count = SAMPLES.min(segments);
     for nth in 0..count {
         let number = first + segments * (2 * nth + 1) / (2 * count);

@@ -130,7 +130,8 @@ impl PgBackRest {
 
     fn with_file(stanza: &str, local: Local, config: PathBuf) -> Result<Self> {
         files::write_if_changed(&config, local.render(stanza)?.as_bytes(), 0o600)?;
-        let (program, stanza) = (local.backup.program.clone(), stanza.to_owned());
+        let program = local.backup.program.clone();
+        let stanza = stanza.to_owned();
         Ok(Self { local: Some(local), ..Self::reading(program, config, stanza) })
     }
 
@@ -183,7 +184,8 @@ impl PgBackRest {
         out: impl FnMut(&str) + Send,
         mut log: impl FnMut(&str) + Send,
     ) -> Result<i32> {
-        let (program, mut messages) = (self.program.display(), Messages::default());
+        let program = self.program.display();
+        let mut messages = Messages::default();
         let on_line = |line: &str| {
             messages.add(line);
             log(line);

@@ -66,7 +66,8 @@ fn start_of(timeline: Timeline) -> Position {
 
 impl<E: Engine> Planning<'_, E> {
     pub async fn plan(&self) -> Result<Plan> {
-        let (engine, contents) = (self.reader.site.engine, self.contents);
+        let engine = self.reader.site.engine;
+        let contents = self.contents;
         let newest = Branch::newest(engine, contents).await?;
         self.compare_history(&newest.path)?;
         match self.request.target {
@@ -137,10 +138,12 @@ impl<E: Engine> Planning<'_, E> {
 
     /// `from` is the label of the backup, unless the best one is to be used.
     async fn on(&self, branch: &Branch, from: Option<&str>) -> Result<Plan> {
-        let (catalog, path) = (branch.catalog(self.contents), branch.path.clone());
-        let (backup, target) =
-            (choose_backup((&catalog, &path), self.request, from)?.clone(), &self.request.target);
-        let (reach, size) = (catalog.reach(&path, backup.start), path.segment_size);
+        let catalog = branch.catalog(self.contents);
+        let path = branch.path.clone();
+        let backup = choose_backup((&catalog, &path), self.request, from)?.clone();
+        let target = &self.request.target;
+        let reach = catalog.reach(&path, backup.start);
+        let size = path.segment_size;
         let first = backup.start.0 / size;
         let numbers = first..=(reach.end.0 / size).saturating_sub(1).max(first);
         let end = end::find(self.reader, (&path, target), numbers).await?;
@@ -205,8 +208,8 @@ impl<E: Engine> Planning<'_, E> {
             return Err(self.beyond_the_end(&plan));
         }
         let lsn = if let Target::Lsn(lsn) = plan.target { Some(lsn) } else { plan.end.stop };
-        let (end, log) =
-            (plan.position_at(lsn.unwrap_or_default()), self.contents.log_to_compare());
+        let end = plan.position_at(lsn.unwrap_or_default());
+        let log = self.contents.log_to_compare();
         if let Some(log) = log.filter(|log| log.has_left(end)) {
             self.refuse_loss(&format!(
                 "the cluster has continued on timeline {} before this target, which the store has not received",
@@ -222,7 +225,8 @@ impl<E: Engine> Planning<'_, E> {
     /// Another branch can have been current only if a timeline begins between the last commit before the time and the first
     /// one after it.
     async fn at_time(&self, mut branch: Branch, micros: u64) -> Result<Plan> {
-        let (engine, contents) = (self.reader.site.engine, self.contents);
+        let engine = self.reader.site.engine;
+        let contents = self.contents;
         'branches: loop {
             branch = branch.at(engine, contents, WallTime(micros / 1000)).await?;
             // The backup that the user has named may belong only to the branch that is found.

@@ -67,12 +67,14 @@ pub async fn restore(
     (root, sockets): (&Path, &Path),
 ) -> Result<Option<Timestamp>> {
     let mut room = Room::Private(root.to_owned());
-    let (for_log, timeline) = (plan.for_log(), Timeline(plan.path.timeline.0.saturating_add(1)));
+    let for_log = plan.for_log();
+    let timeline = Timeline(plan.path.timeline.0.saturating_add(1));
     let recovered = site.fill(&mut room, plan.route(), Until::Target(&for_log, timeline)).await;
     if recovered.is_err() {
         room.clear_after_failure().await;
     }
-    let (recovered, dir) = (recovered?, room.data_dir());
+    let recovered = recovered?;
+    let dir = room.data_dir();
     let mut text = "# Written by Howdah for a private server.\n".to_owned();
     for (name, value) in STANDBY_LIMITS.iter().zip(recovered.settings.limits) {
         let _ = writeln!(text, "{name} = {value}");
@@ -169,7 +171,8 @@ impl<'a> PrivateRestore<'a> {
     pub async fn plan(config: &'a Config, request: &Request, sources: &Sources) -> Result<Self> {
         let install = Install::find(Some(&config.postgresql.bin_dir), None);
         let install = install.map_err(|why| BackupError(why.to_string()))?;
-        let (backup, data_dir) = (store::configured(config)?, &config.postgresql.data_dir);
+        let backup = store::configured(config)?;
+        let data_dir = &config.postgresql.data_dir;
         let planner = Planner { install: &install, data_dir, request, accept_gap: "--accept-gap" };
         let offer =
             planner.choose((backup, &sources.store), |store| sources.open(data_dir, store)).await?;
@@ -197,7 +200,8 @@ impl<'a> PrivateRestore<'a> {
             meter,
         };
         let last_commit = restore(&site, plan, (root, root)).await?;
-        let (dir, log) = (data_dir(root), root.join("postgresql.log"));
+        let dir = data_dir(root);
+        let log = root.join("postgresql.log");
         self.install.tool("initdb").arg("--sync-only").arg(&dir).run(|_| ()).await?;
         // pg_ctl passes its paths to a shell, so they are relative.
         let start = self.install.tool("pg_ctl").in_dir(root).arg("start").arg("--silent");
@@ -216,10 +220,8 @@ impl<'a> PrivateRestore<'a> {
                 false => format!("'{}'", text.replace('\'', "'\\''")),
             };
         let path = |path: &Path| word(&path.to_string_lossy());
-        let (user, pg_ctl) = (
-            word(&self.config.postgresql.authentication.superuser.username),
-            self.install.bin_dir.join("pg_ctl"),
-        );
+        let user = word(&self.config.postgresql.authentication.superuser.username);
+        let pg_ctl = self.install.bin_dir.join("pg_ctl");
         [
             format!("psql -h {} -p {PORT} -U {user} postgres", path(root)),
             format!("{} stop -D {}", path(&pg_ctl), path(&data_dir(root))),

@@ -28,7 +28,8 @@ impl<'a> Meter<'a> {
     }
 
     pub fn set(&self, phase: Phase, percent: f64) {
-        let (now, done) = (Instant::now(), (percent.clamp(0.0, 100.0) * 100.0) as u64);
+        let now = Instant::now();
+        let done = (percent.clamp(0.0, 100.0) * 100.0) as u64;
         let mut current = self.current.lock();
         let earlier = current.filter(|it| it.phase == phase);
         if earlier.is_some_and(|it| now - it.reported < INTERVAL && done < WHOLE) {

@@ -130,7 +130,8 @@ impl<E: Engine> Site<'_, E> {
         route: Route<'_>,
         until: Until<'_>,
     ) -> Result<Recovered> {
-        let (label, mut learned) = (&route.backup.label, None);
+        let label = &route.backup.label;
+        let mut learned = None;
         let of_backup = self.engine.tablespaces(label).await?;
         loop {
             room.prepare().await?;
@@ -176,7 +177,8 @@ impl<E: Engine> Site<'_, E> {
         if let Until::Target(_, timeline) = until {
             history::put_comment_history(&dir, route.path.timeline, timeline)?;
         }
-        let (mut feed, mut last_commit) = (Feed::new(self, route, until, &dir)?, None);
+        let mut feed = Feed::new(self, route, until, &dir)?;
+        let mut last_commit = None;
         let on_line = |line: &str| {
             let time = line.split_once("last completed transaction was at log time ");
             last_commit = time.and_then(|(_, time)| parse_time(time)).or(last_commit);

@@ -24,7 +24,8 @@ pub struct Reserve {
 
 /// Outside the data if possible, because pg_rewind would copy it.
 fn file_of(data_dir: &Path) -> PathBuf {
-    let (usual, wal_dir) = (work_dir(data_dir), data_dir.join("pg_wal"));
+    let usual = work_dir(data_dir);
+    let wal_dir = data_dir.join("pg_wal");
     let device = |dir: &Path| dir.metadata().ok().map(|found| found.dev());
     if device(&usual) == device(&wal_dir) {
         usual.join("reserve")

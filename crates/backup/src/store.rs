@@ -37,7 +37,8 @@ pub fn archive(config: &BackupConfig, state: &ClusterState) -> Option<(Archive, 
 
 /// The stores that have an archive, in the order in which this member should ask them for WAL.
 pub(super) fn best_first(node: &NodeHandle) -> Vec<(&BackupConfig, Archive, WalPath)> {
-    let (state, own) = (node.state(), node.statuses.own());
+    let state = node.state();
+    let own = node.statuses.own();
     let stores = node.config.backup.iter().flat_map(BackupConfig::stores);
     let mut open: Vec<_> = stores
         .filter_map(|store| archive(store, &state).map(|(archive, path)| (store, archive, path)))
@@ -67,7 +68,9 @@ pub fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<Secret>
 
 /// `major` is the version of PostgreSQL. It matters only for the commands that connect to it.
 pub fn engine(node: &NodeHandle, backup: &BackupConfig, major: u32) -> Result<PgBackRest> {
-    let (config, state, statuses) = (&node.config, &*node.state(), &node.statuses);
+    let config = &node.config;
+    let state = &*node.state();
+    let statuses = &node.statuses;
     let host = backup.host().filter(|host| **host != config.name);
     let local = Local {
         name: config.name.0.clone(),

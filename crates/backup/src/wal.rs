@@ -27,7 +27,8 @@ pub(crate) async fn fold<T: Send + 'static>(
     mut result: T,
     add: impl Fn(&mut T, Record) + Send + 'static,
 ) -> Result<T> {
-    let (dir, path) = (dir.to_owned(), path.clone());
+    let dir = dir.to_owned();
+    let path = path.clone();
     let read = move || {
         let scan = scan(dir, &path);
         if let Some(mut cursor) = scan.first_record(segment.lsn) {

@@ -216,7 +216,8 @@ pub fn access_in_dir(dir: &Path, scope: Option<&str>) -> Result<Access, Failure>
         }
         why => format!("--keys: {why}"),
     });
-    let (store, now) = (store.map_err(Failure::Usage)?, howdah_pki::certificate_info::wall_clock());
+    let store = store.map_err(Failure::Usage)?;
+    let now = howdah_pki::certificate_info::wall_clock();
     let certificate = &store.current().cert;
     let days = certificate.remaining(now).as_secs() / 86_400;
     if certificate.is_due(now) && days <= 30 {
@@ -296,7 +297,8 @@ fn rank(status: &ClusterReport, except: &str) -> [bool; 4] {
 async fn reach_except(endpoints: &Endpoints, except: &str) -> Result<Reached, Failure> {
     let mut requests = JoinSet::new();
     for (nth, address) in endpoints.addresses.iter().enumerate() {
-        let (address, endpoints) = (address.clone(), endpoints.clone());
+        let address = address.clone();
+        let endpoints = endpoints.clone();
         let delay = INTERVAL * u32::try_from(nth).unwrap_or(u32::MAX);
         requests.spawn(async move {
             tokio::time::sleep(delay).await;

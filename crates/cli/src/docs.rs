@@ -314,7 +314,8 @@ fn action_sample(name: &str) -> Option<OperationView> {
     for step in steps {
         view.add(&Progress { text: step.to_string(), ..Default::default() });
     }
-    let (text, leader) = (end.to_string(), leader.to_owned());
+    let text = end.to_string();
+    let leader = leader.to_owned();
     view.add(&Progress { text, finished: true, done: true, leader, ..Default::default() });
     Some(view)
 }

@@ -41,7 +41,8 @@ fn certificates(
         return config.tls.clone().map_or(Ok(Access::Insecure), load);
     };
     // The key remains only in this process, so the certificate needs no renewal.
-    let (dir, identity) = (scratch_dir()?, Identity::new(&config.scope, role, &config.name)?);
+    let dir = scratch_dir()?;
+    let identity = Identity::new(&config.scope, role, &config.name)?;
     let request = CertificateRequest { identity, hosts: Vec::new(), lifetime: CA_LIFETIME };
     let paths = Paths::in_dir(dir.path());
     derived::authority(&config.scope, password.reveal())?.issue_into(&request, &paths)?;

@@ -175,7 +175,8 @@ impl Config {
         }
         let host = &self.postgresql.connect_address.host;
         if !tls_store.current().cert.covers(host) {
-            let (path, key) = (paths.cert.clone(), "postgresql.connect_address");
+            let path = paths.cert.clone();
+            let key = "postgresql.connect_address";
             return Err(TlsStoreError::Host { path, host: host.clone(), key });
         }
         Ok(Access::Tls(tls_store))

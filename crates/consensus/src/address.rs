@@ -37,7 +37,8 @@ pub(crate) fn of_others(core: &NodeCore) -> Vec<String> {
 /// Lets Raft send messages, unless this node is a clone. The clone of a Raft leader would otherwise continue its term,
 /// with other entries than the original. Nor may a node help to elect a Raft leader if its group has a successor.
 pub(crate) async fn check_at_start(core: &NodeCore) {
-    let (context, me) = (&core.context, core.context.me);
+    let context = &core.context;
+    let me = core.context.me;
     // The metrics may not have been published yet.
     let known = core
         .raft

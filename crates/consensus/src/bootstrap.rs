@@ -102,7 +102,9 @@ pub(crate) async fn run(core: &NodeCore) {
 }
 
 async fn try_run(core: &NodeCore) -> io::Result<()> {
-    let (context, started, mut named) = (&core.context, Instant::now(), Addresses::new());
+    let context = &core.context;
+    let started = Instant::now();
+    let mut named = Addresses::new();
     // Any voter that runs calls the others within this time.
     let listening = context.options.timings.election_max * 2;
     loop {
@@ -160,7 +162,8 @@ type Answers = Vec<(String, Option<HelloResponse>)>;
 
 /// Asks all partners. `named` collects the members that this machine, or another one without a group, remembers.
 async fn ask_partners(core: &NodeCore, me: &Identity, named: &mut Addresses) -> Answers {
-    let (context, callers) = (&core.context, lock(&core.context.heard).callers());
+    let context = &core.context;
+    let callers = lock(&core.context.heard).callers();
     named.extend(context.memory.iter().flat_map(|it| it.members.clone()));
     named.remove(&context.options.member);
     let referred = me.referral.iter().flat_map(|referral| &referral.addresses);

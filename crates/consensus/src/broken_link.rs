@@ -14,7 +14,8 @@ use crate::types::Vote;
 
 /// Runs until the node stops.
 pub(crate) async fn lead_if_holder_is_cut_off(core: Arc<NodeCore>) {
-    let (timings, mut candidates) = (core.context.options.timings, core.candidate.subscribe());
+    let timings = core.context.options.timings;
+    let mut candidates = core.candidate.subscribe();
     while candidates.changed().await.is_ok() {
         let candidate = *candidates.borrow_and_update();
         let Some(plan) = plan(&core, candidate) else { continue };
@@ -47,7 +48,9 @@ struct Plan {
 
 /// `None` unless the candidate holds the lease, and this node is a voter that still hears from another Raft leader.
 fn plan(core: &NodeCore, candidate: u64) -> Option<Plan> {
-    let (state, metrics, me) = (core.context.state(), core.metrics(), core.context.me);
+    let state = core.context.state();
+    let metrics = core.metrics();
+    let me = core.context.me;
     let holder = state.held()?.holder.clone();
     let leader = metrics.current_leader.filter(|id| ![me, candidate].contains(id))?;
     let is_in_contact = core.contact_age()? < core.context.options.timings.election_max;

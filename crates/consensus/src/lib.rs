@@ -285,7 +285,8 @@ impl Node {
 
     /// Why this node is not in one group with all other nodes of its cluster, if it knows a reason.
     pub fn apart(&self) -> Option<Apart> {
-        let (context, overruled) = (&self.core.context, &self.core.context.state().overruled);
+        let context = &self.core.context;
+        let overruled = &self.core.context.state().overruled;
         let is_decided = |apart: &Apart| match apart {
             Apart::Rejects { group, .. } => overruled.contains_key(group),
             Apart::Running(rival) => {

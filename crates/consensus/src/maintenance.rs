@@ -34,7 +34,8 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn watch_status(core: Arc<NodeCore>) {
     let mut metrics = core.raft.metrics();
     let tick = core.context.options.timings.heartbeat;
-    let (mut published, mut due) = (None, Instant::now());
+    let mut published = None;
+    let mut due = Instant::now();
     loop {
         let wake = Instant::now() + tick * 3 / 2;
         let current = Some(key_metrics(&metrics.borrow_watched()));
@@ -55,7 +56,8 @@ pub(crate) async fn watch_status(core: Arc<NodeCore>) {
 
 /// Triggers the heartbeats while this node is the leader. openraft's own timer cannot follow [`sends_heartbeats`].
 pub(crate) async fn send_heartbeats(core: Arc<NodeCore>) {
-    let (timings, mut status) = (core.context.options.timings, core.status.subscribe());
+    let timings = core.context.options.timings;
+    let mut status = core.status.subscribe();
     let leads = |status: &RaftStatus| status.leader.is_some_and(|id| id.0 == core.context.me);
     while status.wait_for(leads).await.is_ok() {
         let leads_since = Instant::now();
@@ -135,10 +137,13 @@ pub(crate) async fn watch_store(core: Arc<NodeCore>) {
 pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
     address::check_at_start(&core).await;
     bootstrap::run(&core).await;
-    let (mut changes, mut applied) = (core.status.subscribe(), core.applied.clone());
-    let (mut contacts, mut next_transfer) = (Contacts::default(), Instant::now());
+    let mut changes = core.status.subscribe();
+    let mut applied = core.applied.clone();
+    let mut contacts = Contacts::default();
+    let mut next_transfer = Instant::now();
     loop {
-        let (status, epoch) = (core.current_status(), core.context.state().epoch());
+        let status = core.current_status();
+        let epoch = core.context.state().epoch();
         if !status.quorum && address::has_changed(&core) {
             core.context.find_moved_nodes().await;
         }
@@ -178,7 +183,8 @@ fn delays_early_election(core: &NodeCore) -> bool {
 /// Writes a snapshot when the cluster begins to use a newer feature level. An older version rejects the snapshot, so it
 /// does not start with a log that contains commands it does not know.
 pub(crate) async fn record_feature_level(core: Arc<NodeCore>) {
-    let (mut applied, mut recorded) = (core.applied.clone(), core.snapshot_level);
+    let mut applied = core.applied.clone();
+    let mut recorded = core.snapshot_level;
     loop {
         if recorded >= V0_3_0 {
             core.context.store().use_recent_file();
@@ -207,7 +213,8 @@ pub(crate) async fn record_feature_level(core: Arc<NodeCore>) {
 /// Waits until the vote has moved, if this node is the only voter and another member leads. Without this node, the group
 /// would stop.
 pub(crate) async fn give_up_single_vote(core: &NodeCore) {
-    let (state, me) = (core.context.state(), &core.context.options.member);
+    let state = core.context.state();
+    let me = &core.context.options.member;
     let votes = |status: &RaftStatus| status.voters.iter().any(|node| node.member == me.0);
     let status = core.current_status();
     let is_single = status.voters.len() == 1 || state.membership.voters.len() == 1;
@@ -248,14 +255,16 @@ pub(crate) async fn transfer_leadership(core: &NodeCore) {
 
 /// Keeps the file of [`Memory`] up to date.
 pub(crate) async fn keep_memory(core: Arc<NodeCore>) {
-    let (context, mut applied) = (&core.context, core.applied.clone());
+    let context = &core.context;
+    let mut applied = core.applied.clone();
     let Some(file) = &context.options.memory else { return };
     let mut written = context.memory.clone();
     loop {
         let state = applied.borrow_and_update().state.clone();
         let wanted = Memory::of(&state, &context.options.member, NodeId(context.me));
         if wanted.is_some() && wanted != written {
-            let (path, memory) = (file.clone(), wanted.clone());
+            let path = file.clone();
+            let memory = wanted.clone();
             let write = move || {
                 howdah_os::files::replace(&path, &serde_json::to_vec_pretty(&memory)?, 0o600)
             };

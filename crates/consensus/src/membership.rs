@@ -149,7 +149,8 @@ pub(crate) struct Contacts(BTreeMap<u64, (bool, Instant)>);
 
 impl Contacts {
     fn observe(&mut self, core: &NodeCore, metrics: &RaftMetrics<Types>) -> Vec<Node> {
-        let (membership, me) = (metrics.membership_config.membership(), core.context.me);
+        let membership = metrics.membership_config.membership();
+        let me = core.context.me;
         let wanted = metrics.last_log_index.unwrap_or(0).saturating_sub(MAX_LEARNER_LAG);
         self.0.retain(|id, _| membership.get_node(id).is_some());
         let node = |(id, peer): (&u64, &Peer)| {
@@ -235,7 +236,8 @@ pub(crate) async fn maintain(core: &NodeCore, contacts: &mut Contacts) -> bool {
     }
     remove_regressed_nodes(core).await;
     let Ok(_one_at_a_time) = core.changing.try_lock() else { return false };
-    let (metrics, state) = (core.metrics(), core.context.state());
+    let metrics = core.metrics();
+    let state = core.context.state();
     let nodes = contacts.observe(core, &metrics);
     if awaits_commit(&metrics) {
         return false;

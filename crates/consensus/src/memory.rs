@@ -49,7 +49,8 @@ impl Memory {
             return None;
         }
         state.any_member(member).filter(|it| it.node_id == node)?;
-        let (scope, member) = (state.scope.clone(), member.clone());
+        let scope = state.scope.clone();
+        let member = member.clone();
         Some(Self { scope, member, node, members: state.addresses() })
     }
 }

@@ -114,7 +114,9 @@ impl Link {
     /// earlier one takes its place. openraft concludes from it only that it still leads, which no read of the state relies on.
     async fn heartbeat(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendAnswer, Error> {
         use AppendAnswer::{HigherVote, Success};
-        let (link, vote, (sender, own)) = (self.clone(), rpc.vote, oneshot::channel());
+        let link = self.clone();
+        let vote = rpc.vote;
+        let (sender, own) = oneshot::channel();
         tokio::spawn(async move {
             if let Err(Ok(answer @ (Success | HigherVote(_)))) =
                 sender.send(link.append(&rpc).await)
@@ -237,7 +239,8 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, Error> {
-        let (rpc, limit) = (Candidacy::from(rpc), option.hard_ttl());
+        let rpc = Candidacy::from(rpc);
+        let limit = option.hard_ttl();
         let sent = self.call(&rpc, limit, |mut to, request| async move { to.vote(request).await });
         let answer = sent.await?;
         self.check_regressed().map(|()| answer)
@@ -248,7 +251,8 @@ impl RaftNetworkV2<Types> for Link {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, Error> {
-        let (rpc, limit) = (Candidacy::from(rpc), option.hard_ttl());
+        let rpc = Candidacy::from(rpc);
+        let limit = option.hard_ttl();
         self.call(&rpc, limit, |mut to, request| async move { to.pre_vote(request).await }).await
     }
 

@@ -199,7 +199,8 @@ pub(crate) async fn propose(
                 } else {
                     left
                 };
-                let (id, mut status) = (leader.0, core.status.subscribe());
+                let id = leader.0;
+                let mut status = core.status.subscribe();
                 let replaced = async {
                     while core.leader().is_none_or(|(now, _)| now == id)
                         && status.changed().await.is_ok()

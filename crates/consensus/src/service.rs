@@ -57,7 +57,8 @@ impl RaftService {
     fn check(&self, request: Request<Envelope>) -> Result<Envelope, Status> {
         let caller = Caller::from_request(&request);
         let envelope = request.into_inner();
-        let (context, core) = (&self.0.context, &self.0);
+        let context = &self.0.context;
+        let core = &self.0;
         let ours = context.cluster_id();
         if ours == 0 {
             lock(&context.heard).note_message(envelope.cluster_id);
@@ -189,9 +190,11 @@ impl Raft for RaftService {
     ) -> Result<Response<HelloResponse>, Status> {
         let caller = Caller::from_request(&request);
         let request = request.into_inner();
-        let (context, member) = (&self.0.context, MemberName(request.member));
+        let context = &self.0.context;
+        let member = MemberName(request.member);
         caller.require_member(&member)?;
-        let (identity, state) = (context.identity(), context.state());
+        let identity = context.identity();
+        let state = context.state();
         let is_in_scope = request.scope == identity.scope;
         if is_in_scope {
             let greeting = greeting::greeting(&member.0, &request.succession, &request.standing);

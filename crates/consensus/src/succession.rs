@@ -75,7 +75,8 @@ impl LogCopy {
     }
 
     async fn read(node_id: u64, applied: Applied, mut log: LogReader) -> io::Result<Self> {
-        let (mut state, last) = (Arc::unwrap_or_clone(applied.state), log.last());
+        let mut state = Arc::unwrap_or_clone(applied.state);
+        let last = log.last();
         for entry in log.try_get_log_entries(applied.index + 1..).await? {
             if let EntryPayload::Normal(logged) = entry.payload {
                 state.apply(entry.log_id.index, logged.command().map_err(io::Error::other)?);
@@ -83,7 +84,8 @@ impl LogCopy {
         }
         let (term, leader, index) =
             last.map(|id| (id.leader_id.term, id.leader_id.node_id, id.index)).unwrap_or_default();
-        let (node_id, last) = (NodeId(node_id), (term, leader, index.max(applied.index)));
+        let node_id = NodeId(node_id);
+        let last = (term, leader, index.max(applied.index));
         Ok(Self { node_id, last, state, has_quorum: false, contact_age: None, heard_from: None })
     }
 
@@ -113,7 +115,9 @@ impl Survey {
 pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
     let own = LogCopy::of(core).await?;
     let copies = BTreeMap::from([(core.context.options.member.clone(), own.clone())]);
-    let (without_log, other_certificate, mut asked) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let without_log = BTreeMap::new();
+    let other_certificate = Vec::new();
+    let mut asked = Vec::new();
     let mut survey =
         Survey { copies, newest: own, has_old_node: false, without_log, other_certificate };
     // A newer copy can name further members, or other addresses.
@@ -176,7 +180,8 @@ async fn ask(context: &NodeContext, name: &MemberName, address: &str) -> Result<
 
 /// Records that this node founds a group with `state`, and then ends it.
 pub(crate) fn found(core: &NodeCore, state: ClusterState, index: u64) -> io::Result<()> {
-    let (context, address) = (core.context.clone(), core.context.options.self_addr.clone());
+    let context = core.context.clone();
+    let address = core.context.options.self_addr.clone();
     let start = Start::Found { state: Box::new(state), index, address };
     context.leave(|| Successor { replaces: context.me, start }.write(&context.options.dir))?;
     tokio::spawn(async move {
@@ -212,7 +217,8 @@ pub(crate) async fn adopt(options: &Options, opened: &Opened) -> io::Result<bool
     if !request.try_exists()? {
         return Ok(false);
     }
-    let (replaces, copy) = (opened.identity.node_id, LogCopy::of_store(opened).await?);
+    let replaces = opened.identity.node_id;
+    let copy = LogCopy::of_store(opened).await?;
     if copy.state.cluster_id == ClusterId(0) {
         return std::fs::remove_file(request).map(|()| false);
     }

@@ -37,7 +37,8 @@ impl AppendAnswer {
 
     /// `None` if no node can give this answer to the request.
     pub fn result(self, request: &AppendEntriesRequest<Types>) -> Option<AppendResult<Types>> {
-        let (previous, last) = (request.prev_log_id, last_entry(request));
+        let previous = request.prev_log_id;
+        let last = last_entry(request);
         match self {
             Self::Success => Some(Ok(last)),
             Self::PartialSuccess(upto) => (previous..=last).contains(&upto).then_some(Ok(upto)),

@@ -178,7 +178,8 @@ impl Objects {
 
 impl Database {
     fn changes_from(&self, name: &str, present: Option<&Self>) -> Vec<Change> {
-        let (database, owner) = (|| name.to_owned(), self.owner.clone());
+        let database = || name.to_owned();
+        let owner = self.owner.clone();
         let first = match present {
             None => Some(Change::CreateDatabase { name: database(), owner }),
             Some(present) if present.owner == owner => None,
@@ -203,7 +204,8 @@ impl Role {
             keywords
                 .push(format!("CONNECTION LIMIT {}", self.connection_limit.map_or(-1, i64::from)));
         }
-        let (role, mut changes) = (|| name.to_owned(), Vec::new());
+        let role = || name.to_owned();
+        let mut changes = Vec::new();
         if !keywords.is_empty() {
             changes.push(Change::SetAttributes { role: role(), keywords });
         }

@@ -40,7 +40,8 @@ impl Cgroup {
     }
 
     fn create_in(parent: &Path, top: &Path, owner: Option<(Uid, Gid)>) -> io::Result<Self> {
-        let (agent, postgres) = (top.join("agent"), top.join("postgres"));
+        let agent = top.join("agent");
+        let postgres = top.join("postgres");
         for dir in [top, &agent, &postgres] {
             // In a container, an earlier guard often had the same process id.
             match fs::create_dir(dir) {
@@ -153,7 +154,8 @@ pub(crate) fn locate(mounts: &str, groups: &str) -> Option<PathBuf> {
             return None;
         }
         let mut fields = fields.split(' ').skip(3);
-        let (root, point) = (unescape(fields.next()?), unescape(fields.next()?));
+        let root = unescape(fields.next()?);
+        let point = unescape(fields.next()?);
         let below = own.strip_prefix(&root).ok()?;
         Some(if below.as_os_str().is_empty() { point } else { point.join(below) })
     })

@@ -138,8 +138,10 @@ impl GuardClient {
         writer.set_write_timeout(Some(WRITE))?;
         let reader = writer.try_clone()?;
         let waiting = Waiting { next: 0, calls: Some(BTreeMap::new()) };
-        let (writer, waiting) = (Mutex::new(writer), Mutex::new(waiting));
-        let (version, watchdog) = (AtomicU32::new(VERSION), Mutex::default());
+        let writer = Mutex::new(writer);
+        let waiting = Mutex::new(waiting);
+        let version = AtomicU32::new(VERSION);
+        let watchdog = Mutex::default();
         let shared = Arc::new(Shared { writer, waiting, version, watchdog });
         let (outbox, events) = mpsc::channel();
         let weak = Arc::downgrade(&shared);

@@ -105,7 +105,8 @@ impl Lease {
                     return Err(Refusal::Expired);
                 }
                 if key < (armed.epoch, armed.renewals) {
-                    let (epoch, renewals) = (armed.epoch, armed.renewals);
+                    let epoch = armed.epoch;
+                    let renewals = armed.renewals;
                     return Err(Refusal::NotNewer { epoch, renewals });
                 }
                 self.state = State::Unarmed;

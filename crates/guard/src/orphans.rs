@@ -74,7 +74,8 @@ pub fn kill_postgres_of(data_dir: &Path) -> Result<usize, OrphanError> {
 pub(crate) fn suspend_postgres_of(data_dir: &Path) -> Result<(), OrphanError> {
     let read = |path: &Path, error| OrphanError::Read { path: path.to_owned(), error };
     let data_dir_id = fs::metadata(data_dir).map_err(|error| read(data_dir, error))?;
-    let (guard, agent) = (nix::unistd::getppid().as_raw(), std::process::id().cast_signed());
+    let guard = nix::unistd::getppid().as_raw();
+    let agent = std::process::id().cast_signed();
     // A scan takes long while the sessions run.
     let postmaster = lock_file::owner(data_dir).ok().flatten();
     if let Some(pid) =

@@ -59,7 +59,8 @@ impl Scan {
         for (&pid, process) in &self.processes {
             children.entry(process.ppid).or_default().push(pid);
         }
-        let (mut found, mut next) = (Vec::new(), vec![root]);
+        let mut found = Vec::new();
+        let mut next = vec![root];
         while let Some(parent) = next.pop() {
             // Removing the entries prevents an endless loop if a reused process id makes the scan
             // inconsistent.

@@ -32,7 +32,8 @@ pub(crate) enum Direction {
 
 impl Direction {
     fn convert<'a>(self, times: impl IntoIterator<Item = &'a mut BootInstant>) {
-        let (boot, boottime) = (boot_now().0, boottime_now().0);
+        let boot = boot_now().0;
+        let boottime = boottime_now().0;
         let (from, to) = match self {
             Self::Received => (boottime, boot),
             Self::Sent => (boot, boottime),

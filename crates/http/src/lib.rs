@@ -48,8 +48,8 @@ pub struct Server<'a> {
 
 impl Server<'_> {
     pub async fn send(&self, request: Builder, body: String) -> Result<(Parts, Bytes), HttpError> {
-        let (address, usual_port) =
-            (self.address.to_string(), if self.is_encrypted { ":443" } else { ":80" });
+        let address = self.address.to_string();
+        let usual_port = if self.is_encrypted { ":443" } else { ":80" };
         let request = request
             .header(header::HOST, address.strip_suffix(usual_port).unwrap_or(&address))
             .header(header::USER_AGENT, concat!("howdah/", env!("CARGO_PKG_VERSION")));

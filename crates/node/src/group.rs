@@ -51,10 +51,11 @@ fn side(member: MemberName, group: &Succession, last_renewal: Option<WallTime>) 
 }
 
 fn of_handshakes(node: &NodeHandle) -> Option<Problem> {
-    let (mut refusals, state) = (node.statuses.refused_handshakes(), node.state());
+    let mut refusals = node.statuses.refused_handshakes();
+    let state = node.state();
     refusals.retain(|name, _| state.any_member(name).is_some());
     let cause = Diagnostic(refusals.values().next()?.clone());
-    let (members, is_derived) =
-        (refusals.into_keys().collect(), node.config.raft.password.is_some());
+    let members = refusals.into_keys().collect();
+    let is_derived = node.config.raft.password.is_some();
     Some(Problem::OtherCertificate { members, cause, is_derived })
 }

@@ -82,7 +82,8 @@ impl NodeHandle {
             config,
             access,
             tasks: Supervisor::new(problems.clone(), {
-                let (applied, fatal) = (log.applied(), log.fatal());
+                let applied = log.applied();
+                let fatal = log.fatal();
                 move || applied.has_changed().is_err() || fatal.borrow().is_some()
             }),
             log,
@@ -117,14 +118,17 @@ impl NodeHandle {
     /// Calls `read` with everything that this member knows about the cluster now.
     pub fn with_view<T>(&self, read: impl FnOnce(&ClusterView<'_>) -> T) -> T {
         // This function has many callers, so only these lines are compiled for each of them.
-        let (mut read, mut result) = (Some(read), None);
+        let mut read = Some(read);
+        let mut result = None;
         self.show_view(&mut |view| result = read.take().map(|read| read(view)));
         result.expect("the view is shown once")
     }
 
     fn show_view(&self, read: &mut dyn FnMut(&ClusterView<'_>)) {
-        let (state, raft) = (self.state(), self.log.status());
-        let (own, peers) = (self.statuses.own(), self.statuses.peers());
+        let state = self.state();
+        let raft = self.log.status();
+        let own = self.statuses.own();
+        let peers = self.statuses.peers();
         let now = clock::boot();
         read(&ClusterView {
             state: &state,

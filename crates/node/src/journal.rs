@@ -23,7 +23,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 impl NodeHandle {
     /// Reports the failure of a script as an event, and as a problem until its next success.
     pub fn script_ended(self: &Arc<Self>, script: &str, result: Result<(), String>) {
-        let (script, cause) = (script.to_owned(), result.err().map(Diagnostic));
+        let script = script.to_owned();
+        let cause = result.err().map(Diagnostic);
         let problem =
             cause.clone().map(|cause| Problem::ScriptFailed { script: script.clone(), cause });
         self.problems.set(Detector::Script(script.clone()), problem);
@@ -44,7 +45,8 @@ impl NodeHandle {
 
     /// Proposes the command as soon as a majority is reachable, unless members of an older version could not apply it.
     pub fn record(self: &Arc<Self>, command: impl Into<Command>) {
-        let (node, command) = (self.clone(), command.into());
+        let node = self.clone();
+        let command = command.into();
         if command.required_level() > self.state().feature_level {
             return;
         }
@@ -95,10 +97,11 @@ pub(crate) async fn record_presence(node: Arc<NodeHandle>) {
 /// Finds a member that has become unreachable or has returned. A missing status does not always prove a failure: this
 /// agent may have just started (`is_new`), or the other member may be joining the cluster.
 fn presence_change(view: &ClusterView<'_>, is_new: bool) -> Option<RecordPresence> {
-    let (now, state) = (clock::wall(), view.state);
+    let now = clock::wall();
+    let state = view.state;
     state.all_members().filter(|_| view.raft.quorum).find_map(|(name, _)| {
-        let (is_present, age) =
-            (view.recent_status(name).is_some(), view.status_of(name).map(|(_, age)| age));
+        let is_present = view.recent_status(name).is_some();
+        let age = view.status_of(name).map(|(_, age)| age);
         let is_recent =
             |it: &howdah_core::Event| it.member == *name && now.since(it.at) < REPEAT_AFTER;
         let is_unknown = || age.is_none() && (is_new || state.events.iter().any(is_recent));

@@ -21,7 +21,8 @@ const FEW_MEMBERS: usize = 7;
 
 /// Runs until the agent ends.
 pub async fn run(node: Arc<NodeHandle>) {
-    let (mut applied, mut tasks) = (node.log.applied(), JoinSet::new());
+    let mut applied = node.log.applied();
+    let mut tasks = JoinSet::new();
     let mut streams: BTreeMap<MemberName, (String, AbortHandle)> = BTreeMap::new();
     loop {
         let state = applied.borrow_and_update().state.clone();

@@ -55,7 +55,8 @@ impl SeparateProxies {
 
     /// Waits for the proxies that have called recently. Returns one that does not hold new connections after its time limit.
     pub async fn until_holding(&self, epoch: Epoch, timings: &Timings) -> Option<ProxyCall> {
-        let (began, mut calls) = (clock::boot(), self.0.subscribe());
+        let began = clock::boot();
+        let mut calls = self.0.subscribe();
         let is_awaited =
             |call: &ProxyCall| began.since(call.at) < RECENT && call.hold_epoch != epoch;
         loop {

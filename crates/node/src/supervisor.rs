@@ -49,7 +49,8 @@ impl Supervisor {
         F: Future<Output = ()> + Send + 'static,
     {
         let start: Start = Box::new(move || Box::pin(task(input.clone())));
-        let (problems, has_log_ended) = (self.problems.clone(), self.has_log_ended.clone());
+        let problems = self.problems.clone();
+        let has_log_ended = self.has_log_ended.clone();
         self.tasks.lock().spawn(supervise(name.to_owned(), start, problems, has_log_ended));
     }
 
@@ -66,7 +67,8 @@ async fn supervise(
     has_log_ended: HasEnded,
 ) {
     let detector = || Detector::Task(name.clone());
-    let (mut pause, mut count) = (FIRST_PAUSE, 0_u32);
+    let mut pause = FIRST_PAUSE;
+    let mut count = 0_u32;
     loop {
         let mut task = pin!(AssertUnwindSafe(async { start().await }).catch_unwind());
         let ended = match timeout(RECOVERED_AFTER, &mut task).await {

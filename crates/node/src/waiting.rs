@@ -42,7 +42,8 @@ impl Changes {
 
 impl NodeHandle {
     pub fn changes(&self) -> Changes {
-        let (peers, own) = (self.statuses.peer_changes(), self.statuses.own_changes());
+        let peers = self.statuses.peer_changes();
+        let own = self.statuses.own_changes();
         Changes { applied: self.log.applied(), peers, own }
     }
 
@@ -52,7 +53,8 @@ impl NodeHandle {
         limit: Duration,
         mut look: impl FnMut(&ClusterView<'_>) -> Seen<T>,
     ) -> Option<T> {
-        let (mut changes, mut progressed) = (self.changes(), Instant::now());
+        let mut changes = self.changes();
+        let mut progressed = Instant::now();
         loop {
             match self.with_view(&mut look) {
                 Seen::Result(result) => return Some(result),

@@ -47,7 +47,8 @@ impl Delivered {
         let mut recorded = Vec::new();
         for record in self.all() {
             // Without a majority, the state can be out of date.
-            let (state, has_quorum) = (node.state(), node.log.status().quorum);
+            let state = node.state();
+            let has_quorum = node.log.status().quorum;
             let is_recorded = match state.feature_level >= V0_4_0 {
                 true => has_quorum && node.apply(record.clone(), Proposer::Member).await.is_ok(),
                 false => record.problem.is_none(),
@@ -63,7 +64,8 @@ impl Delivered {
 
     async fn save(&self) {
         let _saving = self.saving.lock().await;
-        let (file, records) = (self.file.clone(), self.all());
+        let file = self.file.clone();
+        let records = self.all();
         let save = move || match records.is_empty() {
             true => std::fs::remove_file(&file).map_err(|why| why.to_string()),
             false => {

@@ -34,7 +34,9 @@ impl Events {
     }
 
     pub fn find(&mut self, view: &ClusterView<'_>) -> Vec<Notification> {
-        let (events, index, started) = (&view.state.events, self.index, self.started);
+        let events = &view.state.events;
+        let index = self.index;
+        let started = self.started;
         self.index = events.back().map_or(0, |event| event.index).max(index);
         let new = events.iter().filter(|event| event.index > index && event.at >= started);
         new.filter_map(|event| self.of_event(view, event)).collect()

@@ -46,7 +46,9 @@ impl Notification {
     fn fields(&self) -> Fields<'_> {
         let (key, problem) = match self {
             Self::Event { name, level, member, text, at } => {
-                let (event, member, text) = (*name, member.as_deref(), text.clone());
+                let event = *name;
+                let member = member.as_deref();
+                let text = text.clone();
                 return Fields {
                     event,
                     level: *level,

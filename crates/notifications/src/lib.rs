@@ -79,8 +79,8 @@ impl Notification {
 
 /// Runs until the agent ends.
 pub async fn run((node, webhook): (Arc<NodeHandle>, Webhook)) {
-    let (waiting, delivered) =
-        (Mutex::new(VecDeque::new()), Delivered::load(&node.config.raft.data_dir));
+    let waiting = Mutex::new(VecDeque::new());
+    let delivered = Delivered::load(&node.config.raft.data_dir);
     let problems = Mutex::new(Problems::new(webhook.level, delivered.all()));
     let find = async {
         let mut events = Events::new(node.log.status().last_log, clock::wall(), webhook.level);
@@ -129,7 +129,8 @@ pub async fn run((node, webhook): (Arc<NodeHandle>, Webhook)) {
 }
 
 fn body(node: &NodeHandle, webhook: &Webhook, notifications: &[Notification]) -> String {
-    let (scope, sender) = (node.config.scope.as_str(), node.me.as_str());
+    let scope = node.config.scope.as_str();
+    let sender = node.me.as_str();
     let envelope = Envelope { id: rand::random(), scope, sender, now: clock::wall() };
     envelope.body(webhook.format, notifications).to_string()
 }
@@ -141,7 +142,8 @@ async fn deliver(
     notifications: &[Notification],
     since: Instant,
 ) -> bool {
-    let (body, mut pause) = (body(node, webhook, notifications), CHECK_INTERVAL);
+    let body = body(node, webhook, notifications);
+    let mut pause = CHECK_INTERVAL;
     let mut attempt = 0;
     loop {
         attempt += 1;

@@ -75,15 +75,17 @@ fn notified(
     at: WallTime,
 ) -> NotifiedProblem {
     let prefix = problem.member.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
-    let (mut text, mut remedy) = (prefix + &problem.what, plain(&problem.remedy));
+    let mut text = prefix + &problem.what;
+    let mut remedy = plain(&problem.remedy);
     let is_mentioned = |it: &&ProblemReport| {
         is_absence(key)
             && matches!(it.code, ProblemCode::NoCandidate | ProblemCode::NoSynchronousStandby)
     };
     text.extend(report.problems.iter().filter(is_mentioned).map(|it| format!("; {}", it.what)));
     [&mut text, &mut remedy].into_iter().for_each(clip);
-    let (code, member, severity) =
-        (problem.code.to_string(), problem.member.clone(), problem.severity);
+    let code = problem.code.to_string();
+    let member = problem.member.clone();
+    let severity = problem.severity;
     NotifiedProblem { code, member, severity, text, remedy, at }
 }
 
@@ -129,7 +131,8 @@ impl Problems {
     }
 
     pub fn find(&mut self, view: &ClusterView<'_>, now: WallTime) -> Vec<Notification> {
-        let (report, open) = (view.report(), self.open(view));
+        let report = view.report();
+        let open = self.open(view);
         let step = self
             .checked
             .replace(view.now)
@@ -286,8 +289,8 @@ impl Problems {
         let mut found = Vec::new();
         for (key, problem) in open {
             let Some(known) = self.reported.get_mut(key) else { continue };
-            let (code, member) =
-                (ProblemCode::from(problem.code.as_str()), problem.member.as_ref());
+            let code = ProblemCode::from(problem.code.as_str());
+            let member = problem.member.as_ref();
             let code = if is_absence(key) { ProblemCode::Unreachable } else { code };
             // Before feature level 4, only the member that has sent a problem knows of it.
             let is_own = view.state.feature_level < V0_4_0 || is_reporter(view, member);

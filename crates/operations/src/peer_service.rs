@@ -68,7 +68,8 @@ impl Peer for PeerService {
 
     async fn watch(&self, request: Request<WatchRequest>) -> Answer<Self::WatchStream> {
         let from = request.extensions().get::<Caller>().and_then(|caller| caller.from);
-        let (request, node) = (request.into_inner(), self.0.clone());
+        let request = request.into_inner();
+        let node = self.0.clone();
         self.check_cluster(&request.scope)?;
         let mut messages = StatusSender::new(&request);
         if let Some(from) = from.filter(|_| request.member.len() <= MAX_NAME_BYTES) {

@@ -110,7 +110,8 @@ async fn switch_over(node: &Arc<NodeHandle>, leader: &MemberName, candidate: Opt
         |view: &ClusterView<'_>| uncopied_slots(&view.switchover_checks(Some(leader), candidate).0);
     let limit = Duration::from_millis(MAX_DELAY_MS);
     node.wait_until(limit, |view| uncopied(view).is_none().then_some(())).await;
-    let (leader, candidate) = (leader.0.clone(), candidate.map(|it| it.0.clone()));
+    let leader = leader.0.clone();
+    let candidate = candidate.map(|it| it.0.clone());
     if let Some(why) = node.with_view(uncopied).map(OperationError::MayLoseSlots) {
         perform(node, Skipped { operation: Operation::Switchover { candidate }, why }).await;
     } else {

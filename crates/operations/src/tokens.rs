@@ -16,12 +16,14 @@ impl Tokens for TokenStore {
     }
 
     fn authenticate(&self, token: &str) -> Option<Subject> {
-        let (hash, now) = (token::hash(token), clock::wall());
+        let hash = token::hash(token);
+        let now = clock::wall();
         let mut found = None;
         // Compare all tokens, so that the response time reveals nothing about them.
         for (name, known) in &self.0.state().tokens {
             if token::constant_time_eq(&hash, &known.hash) && !has_expired(known, now) {
-                let (role, name) = (as_role(known.role), name.clone());
+                let role = as_role(known.role);
+                let name = name.clone();
                 found = Some(Subject { role, name, by: AuthMethod::Token });
             }
         }

@@ -32,7 +32,8 @@ pub fn monotonic_now() -> Duration {
 /// for an interval, they run together, and an idle process wakes up less often.
 pub fn next_tick(every: Duration) -> Instant {
     static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    let (origin, now) = (*ORIGIN, Instant::now());
+    let origin = *ORIGIN;
+    let now = Instant::now();
     let past = now.duration_since(origin).as_nanos().checked_rem(every.as_nanos()).unwrap_or(0);
     now + (every - Duration::from_nanos_u128(past))
 }

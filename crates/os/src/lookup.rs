@@ -104,7 +104,8 @@ impl Lookup {
             return running.clone();
         }
         let (sender, receiver) = watch::channel(None);
-        let (work, shared) = (resolve(self.name.clone()), self.clone());
+        let work = resolve(self.name.clone());
+        let shared = self.clone();
         tokio::spawn(async move {
             let found = work.await;
             if let Ok(addresses) = &found {

@@ -11,7 +11,8 @@ pub const SYSTEM_DIR: &str = "/var/run/postgresql";
 
 /// Splits the list into the directories that the server can use, and the reasons for the others.
 pub fn usable(list: &str, data_dir: &Path, port: u16) -> (Vec<String>, Vec<Refusal>) {
-    let (mut dirs, mut refusals) = (Vec::<String>::new(), Vec::new());
+    let mut dirs = Vec::<String>::new();
+    let mut refusals = Vec::new();
     for dir in list.split(',').map(|dir| dir.trim().trim_matches('"')).filter(|dir| !dir.is_empty())
     {
         let path = data_dir.join(dir);

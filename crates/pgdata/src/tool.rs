@@ -262,7 +262,8 @@ impl Tool {
         out: Option<OnLine<'_>>,
         line: OnLine<'_>,
     ) -> Result<Finished, ToolError> {
-        let (program, stall_limit) = (self.program.clone(), self.stall_limit.take());
+        let program = self.program.clone();
+        let stall_limit = self.stall_limit.take();
         let mut command = self.command();
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command

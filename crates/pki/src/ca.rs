@@ -70,7 +70,8 @@ impl CertificateAuthority {
     /// # Errors
     /// If the directory already contains a CA, or if the files cannot be written.
     pub fn create(dir: &Path, scope: &str, lifetime: Duration) -> Result<Self, CaError> {
-        let (cert_file, key_file) = (dir.join(CA_CERT), dir.join(CA_KEY));
+        let cert_file = dir.join(CA_CERT);
+        let key_file = dir.join(CA_KEY);
         if let Some(path) = [&cert_file, &key_file].into_iter().find(|path| path.exists()) {
             return Err(CaError::AlreadyExists { path: path.clone() });
         }
@@ -85,7 +86,8 @@ impl CertificateAuthority {
         lifetime: Duration,
         (cert_file, key_file): (&Path, &Path),
     ) -> Result<Self, CaError> {
-        let (key_text, ca) = (key.serialize_pem(), Self::with_key(key, scope, lifetime)?);
+        let key_text = key.serialize_pem();
+        let ca = Self::with_key(key, scope, lifetime)?;
         // The certificate is written last, so that its existence proves that the CA is complete.
         files::write(key_file, &key_text, 0o600)?;
         files::write(cert_file, &ca.cert, 0o644)?;

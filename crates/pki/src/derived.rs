@@ -34,7 +34,8 @@ pub fn ensure(
     request: &CertificateRequest,
     to: &Renewal,
 ) -> Result<(), CaError> {
-    let (paths, stamp_file) = (&to.paths, to.ca_key.with_file_name(STAMP));
+    let paths = &to.paths;
+    let stamp_file = to.ca_key.with_file_name(STAMP);
     let stamp = || {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &std::fs::read(&to.ca_key).ok()?);
         Some(STANDARD.encode(hmac::sign(&key, format!("{scope}\0{password}").as_bytes())))
@@ -76,7 +77,8 @@ pub fn authority(scope: &str, password: &str) -> Result<CertificateAuthority, Ca
 /// The result of PBKDF2 is the private key. It is one of ECDSA, because PostgreSQL's channel binding fails with
 /// certificates that Ed25519 has signed.
 fn key(scope: &str, password: &str) -> Result<KeyPair, rcgen::Error> {
-    let (mut secret, salt) = ([0; 32], format!("howdah CA of {scope}"));
+    let mut secret = [0; 32];
+    let salt = format!("howdah CA of {scope}");
     pbkdf2::derive(
         pbkdf2::PBKDF2_HMAC_SHA256,
         ITERATIONS,

@@ -100,7 +100,8 @@ fn rename_next(path: &Path) -> Result<(), FileError> {
 /// Reads the certificate and its key, and completes an interrupted replacement.
 pub(crate) fn read(paths: &Paths) -> Result<(String, String), FileError> {
     let key = files::read_key(&paths.key)?;
-    let (cert, next_cert) = (files::read(&paths.cert), next(&paths.cert));
+    let cert = files::read(&paths.cert);
+    let next_cert = next(&paths.cert);
     if !next_cert.exists() || cert.as_ref().is_ok_and(|cert| match_each_other(cert, &key)) {
         return Ok((cert?, key));
     }

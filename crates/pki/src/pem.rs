@@ -150,7 +150,8 @@ fn nothing_found(text: &str, otherwise: PemError) -> PemError {
 
 /// Returns the first defect of a file.
 pub(crate) fn defect(text: &str) -> Option<Defect> {
-    let (mut inside, mut previous) = (false, "");
+    let mut inside = false;
+    let mut previous = "";
     for (line, number) in text.lines().map(str::trim_end).zip(1..) {
         let bare = line.trim_start_matches(BOM);
         // OpenSSL skips the mark only in the first line that it reads for each certificate.

@@ -22,7 +22,8 @@ impl TokenClientTls {
     pub fn load(ca: &Path, scope: &str) -> Result<Self, TlsStoreError> {
         let roots = trusted_cas(ca)?;
         let provider = crate::crypto_provider();
-        let (roots, scope) = (Arc::new(roots), scope.to_owned());
+        let roots = Arc::new(roots);
+        let scope = scope.to_owned();
         let verifier = ServerVerifier { roots, scope, provider: provider.clone() };
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -46,7 +46,8 @@ fn save(
     since: Lsn,
 ) -> Result<(), RequestError> {
     let Some(process_identity) = process_identity(postmaster) else { return Ok(()) };
-    let (path, names) = (path(data_dir), sync_names(commit_quorum)?);
+    let path = path(data_dir);
+    let names = sync_names(commit_quorum)?;
     let failed = |error: std::io::Error| {
         RequestError::Failed(format!("cannot write {}: {error}", path.display()))
     };

@@ -51,8 +51,9 @@ impl Roles {
         sessions: &Arc<Sessions>,
         configuration: &Arc<Configuration>,
     ) -> Self {
-        let (context, sessions, configuration) =
-            (context.clone(), sessions.clone(), configuration.clone());
+        let context = context.clone();
+        let sessions = sessions.clone();
+        let configuration = configuration.clone();
         let (roles_set, secrets_version) = Default::default();
         Self { context, sessions, configuration, roles_set, secrets_version }
     }
@@ -114,8 +115,8 @@ impl Roles {
         if !session.is_superuser {
             return Err(RequestError::Refused("the superuser cannot log in".into()));
         }
-        let (replication, rewind) =
-            (login(&names.replication, &wanted.replication), login(&names.rewind, &wanted.rewind));
+        let replication = login(&names.replication, &wanted.replication);
+        let rewind = login(&names.rewind, &wanted.rewind);
         roles::ensure_roles(&session, self.context.install().major, &replication, &rewind).await?;
         // A failure here must not delay the admission of clients.
         let mut failed = None;
@@ -141,10 +142,8 @@ impl Roles {
         &self,
         session: &Session,
     ) -> Result<(Secret, bool), SessionError> {
-        let (replication, rewind) = (
-            &self.context.config.postgresql.authentication.replication,
-            &self.context.config.postgresql.authentication.rewind,
-        );
+        let replication = &self.context.config.postgresql.authentication.replication;
+        let rewind = &self.context.config.postgresql.authentication.rewind;
         roles::fingerprint(session, [&replication.username, &rewind.username]).await
     }
 
@@ -170,8 +169,8 @@ impl Roles {
         }
         let config = self.context.current_config();
         let names = &config.postgresql.authentication;
-        let (replication, rewind) =
-            (login(&names.replication, &set.replication), login(&names.rewind, &set.rewind));
+        let replication = login(&names.replication, &set.replication);
+        let rewind = login(&names.rewind, &set.rewind);
         roles::ensure_roles(session, self.context.install().major, &replication, &rewind).await?;
         *fingerprint = self.fingerprint_of_roles(session).await?.0;
         Ok(())
@@ -264,10 +263,9 @@ impl Roles {
         member: &MemberName,
         limit: Duration,
     ) -> Result<Session, RequestError> {
-        let (source, (_, password)) = (
-            self.source(member, &self.context.config.postgresql.authentication.rewind.username)?,
-            self.passwords()?,
-        );
+        let source =
+            self.source(member, &self.context.config.postgresql.authentication.rewind.username)?;
+        let (_, password) = self.passwords()?;
         let session = howdah_pgdata::create::rewind::connect(&source, &password, limit).await?;
         session.execute("SET synchronous_commit = on").await?;
         Ok(session)

@@ -52,7 +52,8 @@ impl LeaseGate {
         until: Option<BootInstant>,
         old_sessions_ended: Arc<watch::Sender<u64>>,
     ) -> Self {
-        let (until_ns, sessions) = (AtomicU64::new(NO_DEADLINE), Mutex::default());
+        let until_ns = AtomicU64::new(NO_DEADLINE);
+        let sessions = Mutex::default();
         let logins = LoginQueue::default();
         let gate = Self { epoch, until: until_ns, sessions, old_sessions_ended, logins };
         gate.extend(until);

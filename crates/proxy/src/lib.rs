@@ -124,7 +124,8 @@ impl Proxy {
         admission.set_allowlist(&options.allowlist);
         let routing = watch::Sender::new(Arc::new(routing));
         let threads = Threads::start(options.threads).map_err(OpenError::Threads)?;
-        let (mut listeners, connector) = (Vec::new(), Arc::<Connector>::default());
+        let mut listeners = Vec::new();
+        let connector = Arc::<Connector>::default();
         for (kind, address) in &options.listen {
             let listener = Arc::new(Listener::new(
                 *kind,

@@ -101,7 +101,8 @@ impl Relay {
     /// Forwards data until the server or the filter ends the session, a connection fails, or the
     /// lease expires. `first` is data from the server that the client has not received yet.
     pub async fn run(&mut self, first: Vec<u8>) -> Ended {
-        let (mut up, mut down) = (Direction::default(), Direction::default());
+        let mut up = Direction::default();
+        let mut down = Direction::default();
         if !first.is_empty() {
             self.counters.bytes_down(first.len());
             match inspect(&self.gate, self.filter.as_mut(), &self.activity, &self.counters, &first)
@@ -125,7 +126,8 @@ impl Relay {
         SCRATCH.with_borrow_mut(|scratch| {
             let (mut client_reads, mut client_writes) = self.client.split();
             let (mut server_reads, mut server_writes) = self.server.split();
-            let (activity, counters) = (&self.activity, &self.counters);
+            let activity = &self.activity;
+            let counters = &self.counters;
             let mut upwards = |chunk: &[u8]| {
                 activity.client_has_sent(chunk);
                 counters.bytes_up(chunk.len());
@@ -135,7 +137,8 @@ impl Relay {
             if let Poll::Ready(Err(ended)) = sent {
                 return Poll::Ready(ended);
             }
-            let (gate, filter) = (&self.gate, &mut self.filter);
+            let gate = &self.gate;
+            let filter = &mut self.filter;
             let mut downwards = |chunk: &[u8]| {
                 activity.server_has_sent();
                 counters.bytes_down(chunk.len());

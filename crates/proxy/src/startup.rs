@@ -75,7 +75,8 @@ pub async fn open<'a>(
     peer: SocketAddr,
     refusal: Option<ErrorResponse>,
 ) -> Option<ClientStartup<'a>> {
-    let (since, received) = (Instant::now(), Vec::new());
+    let since = Instant::now();
+    let received = Vec::new();
     let handshake =
         StartupHandshake { listener, counters, client, peer, since, received, server: None };
     // An error closes the connection without an answer: usually, the client has disconnected, or has
@@ -241,7 +242,9 @@ impl<'a> StartupHandshake<'a> {
     async fn encrypted(mut self) -> io::Result<Option<ClientStartup<'a>>> {
         let Some(mut server) = self.server().await? else { return Ok(None) };
         server.stream.write_all(&self.received).await?;
-        let (client, peer, first) = (self.client, self.peer, Vec::new());
+        let client = self.client;
+        let peer = self.peer;
+        let first = Vec::new();
         Ok(Some(ClientStartup { client, peer, server, filter: None, first }))
     }
 
@@ -267,7 +270,8 @@ impl<'a> StartupHandshake<'a> {
                 let can_commit =
                     self.listener.kind != Kind::Read || self.listener.is_primary(&server.target);
                 let filter = can_commit.then(ResponseFilter::default);
-                let (client, peer) = (self.client, self.peer);
+                let client = self.client;
+                let peer = self.peer;
                 return Ok(Some(ClientStartup { client, peer, server, filter, first }));
             };
             let target = server.into_target();
@@ -327,7 +331,8 @@ impl<'a> StartupHandshake<'a> {
                         self.client.write_all(if encrypts { b"S" } else { b"N" }).await?;
                     }
                     (Ok((StartupRequest::Tls, _)), Some(certificate)) => {
-                        let (client, certificate) = (&mut self.client, certificate.clone());
+                        let client = &mut self.client;
+                        let certificate = certificate.clone();
                         let refused = admission::refuse_encrypted(
                             client,
                             &self.received,

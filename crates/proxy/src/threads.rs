@@ -66,7 +66,8 @@ impl Threads {
         if let Some(limit) = listener.limits.idle_timeout {
             first.spawn(end_idle_sessions(listener.clone(), limit));
         }
-        let (threads, mut stopping) = (self.threads.clone(), self.stopping.subscribe());
+        let threads = self.threads.clone();
+        let mut stopping = self.stopping.subscribe();
         first.spawn(async move {
             tokio::select! {
                 () = accept(&socket, &listener, &threads) => {}
@@ -114,7 +115,8 @@ impl Drop for Threads {
 impl Thread {
     fn start(number: usize) -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (handle, (end, ended)) = (runtime.handle().clone(), oneshot::channel());
+        let handle = runtime.handle().clone();
+        let (end, ended) = oneshot::channel();
         let thread =
             std::thread::Builder::new().name(format!("proxy-{number}")).spawn(move || {
                 // An error means that the sender was dropped, which also ends the thread.
@@ -175,7 +177,8 @@ async fn accept(socket: &TcpListener, listener: &Arc<Listener>, threads: &Arc<[T
         // to its own.
         let Ok(client) = client.into_std() else { continue };
         thread.connections.fetch_add(1, Ordering::Relaxed);
-        let (listener, threads) = (listener.clone(), threads.clone());
+        let listener = listener.clone();
+        let threads = threads.clone();
         let counters = thread.counters[&listener.kind].clone();
         let (send_handle, handle_receiver) = oneshot::channel();
         let task = thread.handle.spawn(async move {

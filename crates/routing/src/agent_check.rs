@@ -34,7 +34,8 @@ pub async fn serve(
         let Ok(permit) = limit.clone().acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (me, topologies) = (me.clone(), topologies.clone());
+                let me = me.clone();
+                let topologies = topologies.clone();
                 tokio::spawn(async move {
                     // HAProxy repeats a check that fails.
                     let _ = tokio::time::timeout(REQUEST_LIMIT * 2, check(stream, &me, topologies))

@@ -25,7 +25,8 @@ pub async fn run(
     mut pgbouncers: Option<PgBouncers>,
     topologies: watch::Sender<Topology>,
 ) {
-    let (mut changes, mut lease) = (node.changes(), node.statuses.lease());
+    let mut changes = node.changes();
+    let mut lease = node.statuses.lease();
     let mut old_sessions_ended = proxy.as_ref().map(|proxy| proxy.old_sessions_ended());
     let mut record_times = RecordTimes::new(clock::boot());
     loop {

@@ -102,7 +102,8 @@ fn leader(
     lease: OwnLease,
     record_times: &RecordTimes,
 ) -> Leader {
-    let (state, name) = (view.state, &record.holder);
+    let state = view.state;
+    let name = &record.holder;
     let until = if record.paused {
         None
     } else if name == view.me {

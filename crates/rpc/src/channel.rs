@@ -150,7 +150,9 @@ fn connector(
 + 'static {
     let (address, lookup) = (address.to_owned(), Lookup::new(address));
     tower::service_fn(move |_: Uri| {
-        let (config, address, lookup) = (config(), address.clone(), lookup.clone());
+        let config = config();
+        let address = address.clone();
+        let lookup = lookup.clone();
         async move {
             let stream = connect_tcp(&lookup, opening).await?;
             connect_tls(config, &address, stream, opening.slowest_round_trip())

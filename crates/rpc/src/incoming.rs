@@ -127,7 +127,9 @@ async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>, sender: Sender) 
                     ));
                     continue;
                 };
-                let (store, sender, acceptor) = (store.clone(), sender.clone(), acceptor.clone());
+                let store = store.clone();
+                let sender = sender.clone();
+                let acceptor = acceptor.clone();
                 tokio::spawn(async move {
                     match handshake(&store, stream, from, &acceptor).await {
                         Ok(stream) => drop(sender.send(Ok(stream)).await),
@@ -310,8 +312,9 @@ impl Connected for CallerStream {
 
 impl CallerStream {
     fn new(stream: Stream, caller: Caller, permit: Option<Permit>) -> Self {
-        let (validity, token_deadline, request_authorized) =
-            (None, None, RequestAuthorized::default());
+        let validity = None;
+        let token_deadline = None;
+        let request_authorized = RequestAuthorized::default();
         Self { stream, caller, validity, token_deadline, request_authorized, _permit: permit }
     }
 

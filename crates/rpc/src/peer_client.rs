@@ -86,7 +86,8 @@ impl RemoteMember {
         limit: Duration,
     ) -> Result<TaskResult, OperationError> {
         let objects = serde_json::to_vec(objects).map_err(|_| OperationError::InvalidRequest)?;
-        let (scope, member) = (self.scope.clone(), self.name.0.clone());
+        let scope = self.scope.clone();
+        let member = self.name.0.clone();
         let request = ProvisionRequest { scope, member, objects, dry_run };
         Ok(response(&self.name, limit, self.client.provision(request)).await?.into())
     }
@@ -110,7 +111,8 @@ impl RemoteMember {
         only_statement: bool,
         limit: Duration,
     ) -> Result<TaskResult, OperationError> {
-        let (scope, member) = (self.scope.clone(), self.name.0.clone());
+        let scope = self.scope.clone();
+        let member = self.name.0.clone();
         let request = EndSessionRequest { scope, member, pid, began_ms: began.0, only_statement };
         Ok(response(&self.name, limit, self.client.end_session(request)).await?.into())
     }
@@ -147,7 +149,8 @@ impl RemoteMember {
         range: Option<Range<u64>>,
     ) -> Result<FileParts, Diagnostic> {
         let Range { start: start_lsn, end: end_lsn } = range.unwrap_or_default();
-        let (scope, member) = (self.scope.clone(), self.name.0.clone());
+        let scope = self.scope.clone();
+        let member = self.name.0.clone();
         let request = FetchWalRequest {
             scope,
             member,

@@ -26,9 +26,11 @@ pub(super) async fn keep_valid(
 ) {
     let Access::Tls(store) = access else { return std::future::pending().await };
     // If the files cannot be written, a newer certificate is in use. The next start depends on these.
-    let (mut in_files, mut last_attempt) = (store.current(), None::<SystemTime>);
+    let mut in_files = store.current();
+    let mut last_attempt = None::<SystemTime>;
     loop {
-        let (reloading, known) = (store.clone(), in_files.cert.not_after);
+        let reloading = store.clone();
+        let known = in_files.cert.not_after;
         let is_unsaved = store.current().cert.not_after != known;
         let reload = move || {
             reloading.reload_if(|fresh| match is_unsaved && fresh.cert.not_after == known {
@@ -79,7 +81,8 @@ async fn renew(store: &TlsStore, members: Vec<String>) -> Result<(), String> {
 async fn ask(store: &TlsStore, address: &str) -> Result<(), String> {
     let channel = channel::lazy(address, CONNECT_TIMEOUT, &Access::Tls(store.clone()))
         .map_err(|why| why.to_string())?;
-    let (mut client, pem) = (ControlClient::new(channel), store.current().certificate());
+    let mut client = ControlClient::new(channel);
+    let pem = store.current().certificate();
     let answer = timeout(ANSWER_TIMEOUT, client.renew_certificate(ViewerCertificate { pem }))
         .await
         .map_err(|_| "no answer")?;

@@ -55,9 +55,8 @@ pub async fn run(
         tracing::info!("listening on {} ({})", port.address, port.kind.name());
     }
     let answers = watch::Sender::new(Answers::default());
-    let (expiry, members) = (Arc::new(Metrics::default()), || {
-        [&config.members, answers.borrow().control_addresses(clock::boot())].concat()
-    });
+    let expiry = Arc::new(Metrics::default());
+    let members = || [&config.members, answers.borrow().control_addresses(clock::boot())].concat();
     let serve = async {
         let router =
             router(config, access.clone(), proxy.clone(), answers.subscribe(), expiry.clone());
@@ -92,9 +91,11 @@ fn router(
         channels: Default::default(),
         open: Default::default(),
     });
-    let (scope, name) = (config.scope.clone(), config.name.clone());
+    let scope = config.scope.clone();
+    let name = config.name.clone();
     let why_not = move || answers.borrow().why_not_ready(clock::boot()).map(str::to_owned);
-    let (of_sessions, is_public) = (proxy.clone(), config.has_public_page);
+    let of_sessions = proxy.clone();
+    let is_public = config.has_public_page;
     let sessions = move |Extension(caller): Extension<Caller>| {
         ready(match is_public || caller.from.is_some_and(|from| from.ip().is_loopback()) {
             true => rest::shapes::sessions(&of_sessions.sessions()),
@@ -118,7 +119,8 @@ async fn follow(
     proxy: &Proxy,
     answers: &watch::Sender<Answers>,
 ) {
-    let (mut changes, mut last_route) = (answers.subscribe(), None);
+    let mut changes = answers.subscribe();
+    let mut last_route = None;
     let (mut tasks, mut asked) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
     let start = |config| {
         PgBouncers::start(config, Controller::SeparateProxy, |it| drop(tasks.spawn(it.run())))
@@ -210,7 +212,8 @@ async fn ask(
         Ok(channel) => ControlClient::new(channel),
         Err(why) => return tracing::warn!("{why}"),
     };
-    let (mut known_version, mut last_failure) = (0, String::new());
+    let mut known_version = 0;
+    let mut last_failure = String::new();
     loop {
         let sent = clock::boot();
         let call = client.routes(RoutesRequest { known_version, ..*request.borrow_and_update() });

@@ -55,10 +55,8 @@ impl Page {
             let channel =
                 known.or_else(|| channel::lazy(&address, CONNECT_TIMEOUT, &self.access).ok())?;
             self.channels.lock().insert(address, channel.clone());
-            let (mut client, request) = (
-                ControlClient::new(channel),
-                OverviewRequest { epoch: epoch.0, with_queries: false },
-            );
+            let mut client = ControlClient::new(channel);
+            let request = OverviewRequest { epoch: epoch.0, with_queries: false };
             if let Ok(Ok(answer)) = timeout(CONNECT_TIMEOUT, client.overview(request)).await {
                 return serde_json::from_str(&answer.into_inner().json).ok();
             }

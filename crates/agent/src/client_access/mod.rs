@@ -49,7 +49,8 @@ impl ClientAccess {
 
     /// Starts the tasks that serve the ports, PgBouncer and the virtual address.
     pub fn begin(&self, context: &Arc<Context>) {
-        let (node, tasks) = (&context.node, &context.node.tasks);
+        let node = &context.node;
+        let tasks = &context.node.tasks;
         let pgbouncers =
             PgBouncers::start(&node.config.pgbouncer, Controller::Agent, |pgbouncer| {
                 tasks.spawn(&format!("PgBouncer {}", pgbouncer.address), pgbouncer, PgBouncer::run);

@@ -18,7 +18,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>) {
-    let (node, sources) = (&context.node, context.node.statuses.sources());
+    let node = &context.node;
+    let sources = context.node.statuses.sources();
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
         let silent = node.with_view(silent_members);

@@ -17,8 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>, proxy: Arc<Proxy>) {
-    let (mut configured, mut status) =
-        (context.node.current_config.subscribe(), context.node.statuses.own_changes());
+    let mut configured = context.node.current_config.subscribe();
+    let mut status = context.node.statuses.own_changes();
     loop {
         let config = configured.borrow_and_update().clone();
         proxy.set_allowlist(&config.proxy.allowlist);

@@ -51,7 +51,8 @@ impl ControlLoop {
 
     /// A leader ends just after a renewal, so that the next agent has most of the lease to start.
     pub(super) fn may_be_replaced(&self, state: &ClusterState) -> bool {
-        let (node, lease) = (&self.context.node, self.member.lease());
+        let node = &self.context.node;
+        let lease = self.member.lease();
         let leads = state.held().is_some_and(|record| record.holder == node.me);
         let is_fresh = |sent| clock::boot().since(sent) < node.timings().renew_every / 2;
         let is_idle = self.requests.is_empty() && self.member.job().is_none();

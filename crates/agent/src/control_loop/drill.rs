@@ -27,11 +27,13 @@ impl ControlLoop {
 
     /// Returns the events that have arrived in the meantime.
     pub(super) async fn fail_for_drill(&mut self) -> Vec<Event> {
-        let (node, mut events) = (self.context.node.clone(), Vec::new());
+        let node = self.context.node.clone();
+        let mut events = Vec::new();
         tracing::warn!(
             "failover drill: killing PostgreSQL, and waiting until another member leads"
         );
-        let (state, began) = (node.state(), clock::boot());
+        let state = node.state();
+        let began = clock::boot();
         let limit = node.timings().drill_silence + state.settings.failover_delay.duration();
         node.statuses.set_silent(true);
         if let Err(why) = self.context.postgres.server.kill().await {

@@ -17,7 +17,8 @@ pub(super) struct Incidents {
 impl ControlLoop {
     /// Called after each decision.
     pub(super) fn note_reason_of_job(&mut self) {
-        let (decision, state) = (self.member.decision(), self.context.node.state());
+        let decision = self.member.decision();
+        let state = self.context.node.state();
         let leader = state.held().filter(|_| !decision.actions.is_empty());
         if let Some(incident) =
             leader.and_then(|record| Incident::of_job(&decision.reason, &record.holder))
@@ -46,7 +47,8 @@ impl ControlLoop {
         if self.member.server().is_none() || is_requested {
             return;
         }
-        let (context, at) = (self.context.clone(), clock::wall());
+        let context = self.context.clone();
+        let at = clock::wall();
         if !self.must_fail && self.member.lease().deadline.is_some_and(|it| it <= clock::boot()) {
             return context.node.record_incident(Incident::LeaseExpired, at);
         }

@@ -389,7 +389,8 @@ impl ControlLoop {
     }
 
     fn update_metrics(&self, state: &ClusterState) {
-        let (now, metrics) = (clock::boot(), &self.context.metrics);
+        let now = clock::boot();
+        let metrics = &self.context.metrics;
         metrics.applied(state, now);
         metrics.turn(now, self.member.lease().deadline);
     }

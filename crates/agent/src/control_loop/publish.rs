@@ -24,11 +24,15 @@ use super::ControlLoop;
 
 impl ControlLoop {
     pub(super) fn publish(&mut self, state: &ClusterState) {
-        let (member, node, postgres) = (&self.member, &self.context.node, &self.context.postgres);
-        let (own, local, seen) =
-            (MemberStatus::of(member.status()), member.local(), member.server());
+        let member = &self.member;
+        let node = &self.context.node;
+        let postgres = &self.context.postgres;
+        let own = MemberStatus::of(member.status());
+        let local = member.local();
+        let seen = member.server();
         let details = seen.map(|_| postgres.probes.details()).unwrap_or_default();
-        let (raft, progress) = (node.log.status(), postgres.data.progress());
+        let raft = node.log.status();
+        let progress = postgres.data.progress();
         let problems = node.problems.all().into_iter().chain(cascade_problem(state, &node.me));
         let problems = problems.chain(postgres.checks.outcomes.problem(own.running));
         let pending_restart = postgres.configuration.pending_restart().into_iter();
@@ -80,13 +84,15 @@ impl ControlLoop {
             last_replayed: details.last_replayed,
             quorum_seen: raft.quorum.then(clock::wall),
         });
-        let (node, lease) = (&self.context.node, self.member.lease());
+        let node = &self.context.node;
+        let lease = self.member.lease();
         node.statuses.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
         node.statuses.publish(status);
     }
 
     fn facts(&self, details: &ServerDetails, is_primary: bool) -> MemberFacts {
-        let (context, postgres) = (&self.context, &self.context.postgres);
+        let context = &self.context;
+        let postgres = &self.context.postgres;
         let is_standby_leader = context.node.state().standby_leader() == Some(&context.node.me);
         MemberFacts {
             agent: Some(context.program.facts.clone()),

@@ -24,7 +24,8 @@ use crate::{fetch, hand_over, upgrade};
 
 impl ControlLoop {
     pub(super) fn begin(&mut self, id: TaskId, request: Request) {
-        let (context, inbox) = (self.context.clone(), self.inbox_sender.clone());
+        let context = self.context.clone();
+        let inbox = self.inbox_sender.clone();
         let work = tokio::spawn(async move { carry_out(&context, request).await });
         self.requests.insert(id, work.abort_handle());
         tokio::spawn(async move {
@@ -160,7 +161,8 @@ async fn propose(context: &Context, command: Command, limit: Duration) -> Result
     let proposed = context.node.propose(command, Proposer::Member, limit).await;
     let index = proposed.map_err(|why| RequestError::Unknown(why.to_string()))?;
     // The Raft leader's answer usually arrives a moment before the entry. The member would then begin the same work again.
-    let (mut applied, limit) = (context.node.log.applied(), context.node.timings().rpc_timeout);
+    let mut applied = context.node.log.applied();
+    let limit = context.node.timings().rpc_timeout;
     let _ = tokio::time::timeout(limit, applied.wait_for(|it| it.index >= index)).await;
     Ok(())
 }

@@ -113,7 +113,8 @@ struct RenewalAttempt {
 impl CertificateKeeper {
     /// Loads the certificates from the files, if they have changed.
     async fn reload(&mut self) -> Result<(), String> {
-        let (tls_store, renewal) = (self.tls_store.clone(), self.renewal.clone());
+        let tls_store = self.tls_store.clone();
+        let renewal = self.renewal.clone();
         // The files are small, but their disk can hang.
         let node = self.node.clone();
         let read = move || {
@@ -166,10 +167,8 @@ impl CertificateKeeper {
     /// Checks whether the other members and PostgreSQL accept the files. A running PostgreSQL keeps
     /// its old certificates, so a fault would otherwise be noticed only when it does not start.
     async fn check_for_others(&self, is_new: bool) -> Result<(), String> {
-        let (tls_store, of_postgres) = (
-            self.tls_store.clone(),
-            self.postgres.as_ref().and_then(|it| it.configuration.settings().tls),
-        );
+        let tls_store = self.tls_store.clone();
+        let of_postgres = self.postgres.as_ref().and_then(|it| it.configuration.settings().tls);
         let checked = howdah_os::spawn_blocking(move || {
             // Only a warning: an operator may be replacing the files one after the other.
             if is_new && let Err(why) = check::own_chain(&tls_store) {
@@ -202,7 +201,8 @@ impl CertificateKeeper {
     }
 
     async fn renew(&mut self, cert: &CertificateInfo) -> Option<Problem> {
-        let (renewal, old) = (self.renewal.clone()?, cert.clone());
+        let renewal = self.renewal.clone()?;
+        let old = cert.clone();
         let renew = move || (renewal.renew(&old), file_stamps(&renewal));
         let (renewed, files) = match howdah_os::spawn_blocking(renew).await {
             Ok((renewed, files)) => (renewed.map_err(|why| why.to_string()), files),
@@ -279,7 +279,8 @@ fn todo(
         None => return Todo::Renew,
     }
     if ca.remaining(now) < CA_NOTICE.min(ca.lifetime() / 3) {
-        let (subject, on) = (ca.subject.clone(), day(ca.not_after));
+        let subject = ca.subject.clone();
+        let on = day(ca.not_after);
         return Todo::Report(Problem::CaExpires { subject, on });
     }
     Todo::Nothing

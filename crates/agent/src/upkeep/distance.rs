@@ -16,7 +16,8 @@ pub async fn run(node: Arc<NodeHandle>) {
     let mut slow_calls = 0_u32;
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
-        let (state, limit) = (node.state(), node.timings().long_round_trip());
+        let state = node.state();
+        let limit = node.timings().long_round_trip();
         let leader = state.leader.as_ref().and_then(|record| state.members.get(&record.holder));
         let Some(leader) = leader.filter(|_| !state.is_at_leaders_site(&node.me)) else {
             slow_calls = 0;

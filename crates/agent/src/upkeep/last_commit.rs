@@ -11,7 +11,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>) {
-    let (node, mut searched) = (&context.node, None);
+    let node = &context.node;
+    let mut searched = None;
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
         let end = Some(node.statuses.own().position)

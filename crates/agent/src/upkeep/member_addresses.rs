@@ -21,7 +21,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>) {
-    let (mut applied, mut sources) = (context.node.log.applied(), context.node.statuses.sources());
+    let mut applied = context.node.log.applied();
+    let mut sources = context.node.statuses.sources();
     let mut lookups = BTreeMap::new();
     loop {
         let state = context.node.state();

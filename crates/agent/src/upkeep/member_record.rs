@@ -16,7 +16,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs until the agent ends. A witness has no `postgres`.
 pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
-    let (mut applied, mut status) = (node.log.applied(), node.log.status_changes());
+    let mut applied = node.log.applied();
+    let mut status = node.log.status_changes();
     let mut configured = node.current_config.subscribe();
     let findings =
         postgres.as_ref().map_or_else(watch::Sender::default, |it| it.checks.findings.clone());
@@ -53,7 +54,9 @@ fn next_command(
     postgres: Option<&LocalPostgres>,
     state: &ClusterState,
 ) -> Option<Command> {
-    let (name, raft, at) = (node.me.clone(), node.log.status(), clock::wall());
+    let name = node.me.clone();
+    let raft = node.log.status();
+    let at = clock::wall();
     let is_retired = state.tombstones.contains(&raft.node_id);
     if raft.cluster_id.is_none() || state.cluster_id == ClusterId(0) || is_retired {
         return None;

@@ -19,7 +19,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Runs until the agent ends.
 pub async fn run(context: Arc<Context>) {
-    let (mut applied, mut own) = (context.node.log.applied(), context.node.statuses.own_changes());
+    let mut applied = context.node.log.applied();
+    let mut own = context.node.statuses.own_changes();
     let mut configured = context.node.current_config.subscribe();
     loop {
         applied.borrow_and_update();

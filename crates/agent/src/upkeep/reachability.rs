@@ -96,10 +96,12 @@ async fn try_server(
     last: Option<Reached>,
     has_failed: bool,
 ) -> Option<Result<Reached, String>> {
-    let (node, roles) = (&context.node, &context.postgres.roles);
+    let node = &context.node;
+    let roles = &context.postgres.roles;
     let recent = node.timings().status_recent;
     let started_at = node.with_view(|view| serving_since(view, name, recent))?;
-    let (own, state) = (node.statuses.own(), node.state());
+    let own = node.statuses.own();
+    let state = node.state();
     let server = (started_at, state.members.get(name)?.postgres_address.clone());
     let streams = own.streaming_epoch.is_some();
     if streams && state.first_upstream() == Some(name) {

@@ -26,8 +26,8 @@ pub async fn run(context: Arc<Context>) {
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     context.postgres.context.probe_soon();
-    let (mut applied, mut old) =
-        (context.node.log.applied(), context.node.state().settings.clone());
+    let mut applied = context.node.log.applied();
+    let mut old = context.node.state().settings.clone();
     loop {
         let in_force = context.settings_version.load(Ordering::Relaxed);
         let changed = applied.wait_for(|it| it.state.settings_history.version() > in_force).await;

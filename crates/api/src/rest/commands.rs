@@ -114,7 +114,8 @@ async fn switchover(
     body: &[u8],
 ) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
-    let (leader, candidate) = (fields.text("leader")?, fields.text("candidate")?);
+    let leader = fields.text("leader")?;
+    let candidate = fields.text("candidate")?;
     let at = fields.time("scheduled_at")?;
     fields.end()?;
     let Some(leader) = leader else {
@@ -181,7 +182,8 @@ fn leader_change(ending: Ending, what: &str, did: &str) -> Answer {
 
 async fn failover(node: &Arc<NodeHandle>, caller: &Caller, body: &[u8]) -> Result<Answer, Answer> {
     let mut fields = Fields::read(body)?;
-    let (leader, candidate) = (fields.text("leader")?, fields.text("candidate")?);
+    let leader = fields.text("leader")?;
+    let candidate = fields.text("candidate")?;
     let scheduled = fields.text("scheduled_at")?;
     if scheduled.is_some() {
         return Err(Answer::message(400, "Failover can't be scheduled"));

@@ -144,7 +144,8 @@ pub(super) fn check(
     let health = observe(view);
     let standby = health.standby && health.running;
     let is_standby_leader = view.state.standby_leader() == Some(view.me);
-    let (standby_leader, replica) = (standby && is_standby_leader, standby && !is_standby_leader);
+    let standby_leader = standby && is_standby_leader;
+    let replica = standby && !is_standby_leader;
     let lease_only = query.get("lease_only").is_some_and(|value| value == "true");
     let primary = if lease_only { health.leads } else { health.writable };
     let max_lag = query.get("lag").map(|text| parse_size(text).ok_or(text)).transpose();

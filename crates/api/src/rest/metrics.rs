@@ -117,10 +117,8 @@ pub fn of_proxy(scope: &str, name: &str, ports: &[ListenerStatus], counters: &Me
 }
 
 fn certificates(page: &mut Page<'_>, counters: &Metrics) {
-    let (metric, help) = (
-        "howdah_certificate_expiry_timestamp_seconds",
-        "Expiry of the certificate, in seconds since 1970",
-    );
+    let metric = "howdah_certificate_expiry_timestamp_seconds";
+    let help = "Expiry of the certificate, in seconds since 1970";
     page.head(metric, "gauge", help);
     for (file, end) in counters.certificate_expiry().into_iter().flatten() {
         page.sample(metric, &[("file", file)], end as f64);
@@ -212,7 +210,8 @@ fn patroni(page: &mut Page<'_>, view: &ClusterView<'_>) {
 }
 
 fn patroni_server(page: &mut Page<'_>, view: &ClusterView<'_>) {
-    let (own, streaming) = (view.own, view.streams());
+    let own = view.own;
+    let streaming = view.streams();
     page.flag("patroni_postgres_streaming", "1 if the standby is streaming", streaming);
     let in_archive_recovery = own.replication_state == Some(ReplicationState::ArchiveRecovery);
     page.flag(
@@ -293,7 +292,8 @@ fn patroni_state(page: &mut Page<'_>, view: &ClusterView<'_>, local: LocalFacts)
 }
 
 fn lease_and_raft(page: &mut Page<'_>, view: &ClusterView<'_>, counters: &Metrics) {
-    let (raft, own) = (view.raft, view.own);
+    let raft = view.raft;
+    let own = view.own;
     page.gauge("howdah_epoch", "Epoch of the leader record", view.state.epoch().0 as f64);
     let writable = view.why_not_writable().is_none();
     page.flag("howdah_writable", "1 if a write can succeed, according to this member", writable);

@@ -133,8 +133,9 @@ impl Rest {
             Err(rejected) => rejected,
         };
         let client = parts.extensions.get::<Caller>().map(Caller::address).unwrap_or_default();
-        let (method, path, code) =
-            (&parts.method, plain(parts.uri.path().trim_matches('/')), rejected.answer.code);
+        let method = &parts.method;
+        let path = plain(parts.uri.path().trim_matches('/'));
+        let code = rejected.answer.code;
         self.log_throttle
             .warn(&format!("rejected REST request from {client}: {method} /{path}: {code}"));
         if rejected.guessed {

@@ -51,7 +51,8 @@ impl OwnCertificates {
 
     /// Runs until the agent ends.
     pub async fn keep_loaded(self, node: Arc<NodeHandle>) {
-        let (mut reloads, mut has_failed) = (node.current_config.subscribe(), false);
+        let mut reloads = node.current_config.subscribe();
+        let mut has_failed = false;
         let file = || self.files.cert.display().to_string();
         loop {
             let _ = timeout_at(clock::next_tick(CHECK_INTERVAL), reloads.changed()).await;

@@ -66,14 +66,16 @@ async fn cluster(
             return Ok(sign_in_page(rest, &parts, refusal.code, why));
         }
     };
-    let (rest, epoch) = (rest.clone(), serve::epoch(&parts.uri));
+    let rest = rest.clone();
+    let epoch = serve::epoch(&parts.uri);
     if !is_live {
         let overview = overview::answer(&rest.local(), &caller, epoch, true).await;
         return Ok(html(200, ui::page(&overview, &visitor(&rest, &overview, &caller, has_cookie))));
     }
     Ok(serve::updates(&rest.pages.clone(), move || {
         // A token can be revoked, or expire, while the page is open.
-        let (admitted, rest) = (rest.authorize(&parts, RequestKind::Read).ok(), rest.clone());
+        let admitted = rest.authorize(&parts, RequestKind::Read).ok();
+        let rest = rest.clone();
         async move {
             let caller = admitted?.caller;
             let overview = overview::answer(&rest.local(), &caller, epoch, true).await;
@@ -123,7 +125,8 @@ async fn action(rest: &Rest, parts: &Parts) -> Result<Response, Answer> {
     .await?;
     let action = Action::parse(parts.uri.query().unwrap_or_default());
     let action = action.ok_or_else(|| Answer::error(404, "this action does not exist", ""))?;
-    let (local, scope) = (rest.local(), &rest.node.config.scope);
+    let local = rest.local();
+    let scope = &rest.node.config.scope;
     let proposal = action.propose(&local).await;
     Ok(match is_post {
         true => serve::action(scope, &proposal.title, action.run(&local, &caller).await),
@@ -165,7 +168,8 @@ fn with_cookie(rest: &Rest, token: &str, more: &str) -> Response {
 
 /// Others could read a token that crosses the network without TLS, so no form asks for it.
 fn sign_in_page(rest: &Rest, parts: &Parts, code: u16, refusal: Option<&str>) -> Response {
-    let (scope, config) = (&rest.node.config.scope, &rest.config);
+    let scope = &rest.node.config.scope;
+    let config = &rest.config;
     if is_private(rest, parts) {
         return html(code, forms::sign_in(scope, refusal, config.authentication.is_some()));
     }

@@ -89,7 +89,8 @@ async fn label(node: &NodeHandle, pod: &Pod) -> Result<bool, ApiError> {
     let path = format!("pods/{}", pod.name);
     let Some(seen) = super::get(&path).await? else { return Ok(true) };
     // The selector of a Service cannot ask for either role, so there are further labels.
-    let (reachable, writes) = (pod.role.map(|_| "true"), pod.takes_writes.then_some("true"));
+    let reachable = pod.role.map(|_| "true");
+    let writes = pod.takes_writes.then_some("true");
     let labels =
         json!({ "howdah/role": pod.role, "howdah/reachable": reachable, "howdah/writes": writes });
     let mut entries = labels.as_object().into_iter().flatten();

@@ -71,7 +71,8 @@ pub async fn delete(path: &str) -> Result<(), ApiError> {
 
 /// Records an event about this object, for `kubectl get events`.
 pub(crate) async fn record_event(object: &Value, is_warning: bool, reason: &str, message: &str) {
-    let (about, now) = (&object["metadata"], jiff::Timestamp::now().strftime("%FT%TZ").to_string());
+    let about = &object["metadata"];
+    let now = jiff::Timestamp::now().strftime("%FT%TZ").to_string();
     let event = json!({
         "metadata": { "generateName": format!("{}-", about["name"].as_str().unwrap_or("howdah")) },
         "involvedObject": {
@@ -93,7 +94,8 @@ async fn call(method: Method, path: &str, body: Option<&Value>) -> Result<Value,
     let address = variable("HOST").zip(variable("PORT").and_then(|port| port.parse().ok()));
     let (host, port) = address.ok_or(ApiError::NoPod)?;
     let file = |name| Path::new(ACCOUNT).join(name);
-    let (namespace, token) = (files::read(&file("namespace"))?, files::read(&file("token"))?);
+    let namespace = files::read(&file("namespace"))?;
+    let token = files::read(&file("token"))?;
     let format = if method == Method::PATCH { "merge-patch+json" } else { "json" };
     let group = if path.starts_with("endpointslices") { "apis/discovery.k8s.io" } else { "api" };
     let request = Request::builder()
@@ -101,7 +103,8 @@ async fn call(method: Method, path: &str, body: Option<&Value>) -> Result<Value,
         .uri(format!("/{group}/v1/namespaces/{}/{path}", namespace.trim()))
         .header(header::AUTHORIZATION, format!("Bearer {}", token.trim()))
         .header(header::CONTENT_TYPE, format!("application/{format}"));
-    let (address, ca) = (HostPort { host, port }, file("ca.crt"));
+    let address = HostPort { host, port };
+    let ca = file("ca.crt");
     let server = Server {
         address: &address,
         is_encrypted: true,

@@ -118,8 +118,8 @@ impl Release {
         status: Option<&ClusterReport>,
         majors: &[u32],
     ) -> Result<(), Refusal> {
-        let (added, surplus) =
-            (installed.surplus(self.members()), self.surplus(installed.members()));
+        let added = installed.surplus(self.members());
+        let surplus = self.surplus(installed.members());
         if !added.is_empty() && !surplus.is_empty() {
             return Err(Refusal::Exchange { added: added.join(", "), removed: surplus.join(", ") });
         }

@@ -65,8 +65,8 @@ impl Login {
         let jdbc = |host: &str| {
             format!("jdbc:postgresql://{host}:{PORT}/{path}?password={password}&user={name}")
         };
-        let (short, long) =
-            (format!("{host}.{namespace}"), format!("{host}.{namespace}.svc.{domain}"));
+        let short = format!("{host}.{namespace}");
+        let long = format!("{host}.{namespace}.svc.{domain}");
         Keys::from([
             ("username", user.clone()),
             ("user", user.clone()),
@@ -165,7 +165,8 @@ async fn running_member(release: &Release) -> Result<Option<String>, SecretError
 
 /// Creates the missing Secrets. Returns what it has done.
 pub async fn ensure(release: &Release) -> Result<Vec<String>, SecretError> {
-    let (ca, running) = (Secret::get(&release.ca_secret).await?, running_member(release).await?);
+    let ca = Secret::get(&release.ca_secret).await?;
+    let running = running_member(release).await?;
     ca.check_owner()?;
     let is_missing = Secret::get(&release.raft_secret).await?.object.is_none();
     if let Some(pod) = running.clone().filter(|_| is_missing) {
@@ -204,7 +205,8 @@ async fn publish_ca(
     let certificate = match ca.text("ca.crt") {
         Some(known) if authority.has_key_of(&known) => known,
         Some(_) if is_running && !release.hibernates => {
-            let (name, ca) = (raft.name.to_owned(), ca.name.to_owned());
+            let name = raft.name.to_owned();
+            let ca = ca.name.to_owned();
             return Err(SecretError::OtherRaftPassword { name, ca });
         }
         _ => authority.cert().to_owned(),

@@ -65,7 +65,8 @@ impl PgBackRest {
         let tool = self.command("verify").arg("--output=text").arg("--verbose");
         let tool = only.iter().fold(tool, |tool, label| tool.arg(format!("--set={label}")));
         let tool = tool.arg("--log-level-stderr=info").with_hang_limit(watch::channel(STALL).1);
-        let (mut report, mut segments) = (String::new(), Vec::new());
+        let mut report = String::new();
+        let mut segments = Vec::new();
         let collect = |line: &str| report.extend([line, "\n"]);
         // The exit code is 0 even if files are damaged.
         self.run_with(tool, 0, collect, |line| segments.extend(messages::bad_segment(line)))
@@ -76,8 +77,10 @@ impl PgBackRest {
     pub(super) async fn verify_and_record(&self, only: Option<&str>) -> Result<()> {
         let mut backups = self.contents(Scope::Quick).await?.catalog.backups;
         backups.retain(|backup| only.is_none_or(|label| label == backup.label));
-        let (info, (report, segments)) = (self.info(None).await?, self.run_verify(only).await?);
-        let (known, mut faults) = (info.segments_in(DAMAGED_WAL), Vec::new());
+        let info = self.info(None).await?;
+        let (report, segments) = self.run_verify(only).await?;
+        let known = info.segments_in(DAMAGED_WAL);
+        let mut faults = Vec::new();
         let new = segments.iter().filter(|segment| !known.contains(&segment.name));
         faults.extend(new.take(3).map(ToString::to_string));
         let mut is_explained = !segments.is_empty();

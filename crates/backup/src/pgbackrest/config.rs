@@ -97,7 +97,8 @@ impl Local {
             options.push(("backup-standby".to_owned(), "y".to_owned()));
             options.push(("pg2-database".to_owned(), order.database.to_owned()));
             options.extend(self.remote_options("pg2", primary));
-            let (data_dir, port) = (&primary.data_dir, primary.postgres_port);
+            let data_dir = &primary.data_dir;
+            let port = primary.postgres_port;
             options.extend(server_options("pg2", data_dir, port, &self.superuser));
         }
         options
@@ -109,8 +110,8 @@ impl Local {
             "gzip" => "gz",
             other => other,
         };
-        let (dir, jobs) =
-            (text(&store_dir(&self.data_dir, self.backup.name)), self.backup.jobs.to_string());
+        let dir = text(&store_dir(&self.data_dir, self.backup.name));
+        let jobs = self.backup.jobs.to_string();
         let options = [
             ("compress-type", compression),
             ("process-max", &jobs),
@@ -140,7 +141,8 @@ impl Local {
     }
 
     fn store_options(&self) -> Options {
-        let (backup, secret) = (&self.backup, |secret: &Secret| secret.reveal().to_owned());
+        let backup = &self.backup;
+        let secret = |secret: &Secret| secret.reveal().to_owned();
         let mut options = prefixed("repo1", [("path", backup.path.clone())]);
         let mut add = |name: &str, value: String| options.push((format!("repo1-{name}"), value));
         let endpoint = backup.endpoint.as_ref().map(ToString::to_string);

@@ -31,7 +31,8 @@ fn directory(name: &str) -> Option<Directory> {
 impl PgBackRest {
     pub(super) async fn read_contents(&self, scope: Scope) -> Result<Contents> {
         let info = self.info(None).await?;
-        let (mut contents, dir) = (info.contents(), self.archive_dir(&info));
+        let mut contents = info.contents();
+        let dir = self.archive_dir(&info);
         let args = [dir.as_str()];
         let (mut stored, names) =
             tokio::try_join!(self.stored_labels(), self.names(&args, self.stall()))?;

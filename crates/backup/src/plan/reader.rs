@@ -67,8 +67,8 @@ pub struct Reader<'a, E> {
 impl<'a, E: Engine> Reader<'a, E> {
     pub async fn new(site: &'a Site<'a, E>, contents: &Contents) -> Result<Self> {
         // A full volume must not prevent a restore to another one.
-        let (usual, needed) =
-            (work_dir(site.data_dir), working_segments(site.jobs) * contents.segment_size);
+        let usual = work_dir(site.data_dir);
+        let needed = working_segments(site.jobs) * contents.segment_size;
         let dir = if free_bytes([&*usual]) > needed { usual } else { std::env::temp_dir() };
         let scratch = tempfile::tempdir_in(&dir).context("create a directory in", &dir)?;
         let control = ControlData::read(site.install, site.data_dir).await;
@@ -83,7 +83,8 @@ impl<'a, E: Engine> Reader<'a, E> {
     /// Returns the file, and how long this has taken.
     async fn fetch(&self, path: &WalPath, number: u64) -> Result<(PathBuf, Duration)> {
         let name = file_name(path.segment(Lsn(number * path.segment_size)), path.segment_size);
-        let (file, began) = (self.scratch.path().join(&name), Instant::now());
+        let file = self.scratch.path().join(&name);
+        let began = Instant::now();
         let fetch = || wal::fetch(self.site.engine, &self.data_dir, &name, &file);
         if fetch().await.is_err() {
             fetch().await.map_err(|why| {
@@ -107,7 +108,8 @@ impl<'a, E: Engine> Reader<'a, E> {
     }
 
     async fn examine(&self, path: &WalPath, number: u64, target: &Target) -> Result<Sample> {
-        let (target, start) = (target.clone(), Lsn(number * path.segment_size));
+        let target = target.clone();
+        let start = Lsn(number * path.segment_size);
         let add = move |sample: &mut Sample, record| sample.add(&record, &target, start);
         self.fold((path, number), Sample::default(), add).await
     }

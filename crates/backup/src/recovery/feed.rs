@@ -102,7 +102,8 @@ impl<'a, E: Engine> Feed<'a, E> {
 
     /// Returns only if it fails.
     pub async fn run(&mut self, room: &mut Room) -> BackupError {
-        let ((sender, ready), pipes) = (mpsc::channel(1), self.requests.take());
+        let (sender, ready) = mpsc::channel(1);
+        let pipes = self.requests.take();
         let supply = async {
             self.supply(room, sender).await?;
             std::future::pending::<Result<()>>().await
@@ -120,7 +121,8 @@ impl<'a, E: Engine> Feed<'a, E> {
 
     /// Returns whether the archive has the file.
     async fn fetch(&self, name: String, to: &Path) -> Result<bool> {
-        let (partial, file) = (self.spool.join(format!("{name}.tmp")), to.join(&name));
+        let partial = self.spool.join(format!("{name}.tmp"));
+        let file = to.join(&name);
         let mut attempt = 1;
         loop {
             match self.site.engine.fetch(&self.dir, &name, &partial).await {
@@ -138,14 +140,16 @@ impl<'a, E: Engine> Feed<'a, E> {
 
     /// Sends each segment when all records that begin in it are read, until the target or the end of the WAL.
     async fn supply(&self, room: &mut Room, ready: mpsc::Sender<Position>) -> Result<()> {
-        let (path, start) = (self.route.path, self.route.backup.start);
+        let path = self.route.path;
+        let start = self.route.backup.start;
         let fetch = |segment| self.fetch(self.name(segment), &self.spool);
         let damaged = self.route.damaged;
         let intact = path.segments_from(start).take_while(move |it| Some(it.lsn) != damaged);
         let mut fetched =
             futures::stream::iter(intact).map(fetch).buffered(self.site.jobs as usize);
-        let (mut cursor, mut next, mut fetched_until) =
-            (RecordCursor::new(start), path.segment(start), path.segment(start));
+        let mut cursor = RecordCursor::new(start);
+        let mut next = path.segment(start);
+        let mut fetched_until = path.segment(start);
         loop {
             let found = fetched.next().await.unwrap_or(Ok(false));
             // PostgreSQL reads ahead, so a segment that fails may be after the target.
@@ -175,10 +179,12 @@ impl<'a, E: Engine> Feed<'a, E> {
 
     /// Reads the records before `until`, and prepares their tablespaces.
     async fn read(&self, room: &mut Room, cursor: &mut RecordCursor, until: Lsn) -> Result<Halt> {
-        let (spool, path, target) =
-            (self.spool.clone(), self.route.path.clone(), self.target.clone());
-        let (mut notes, mut at, major) =
-            (self.notes.lock().clone(), *cursor, self.site.install.major);
+        let spool = self.spool.clone();
+        let path = self.route.path.clone();
+        let target = self.target.clone();
+        let mut notes = self.notes.lock().clone();
+        let mut at = *cursor;
+        let major = self.site.install.major;
         let read = move || {
             let scan = wal::scan(spool, &path);
             let halt = scan.records(&mut at, (until, major), |record| notes.add(record, &target));
@@ -193,8 +199,8 @@ impl<'a, E: Engine> Feed<'a, E> {
                     .context("create", &link)?;
             }
             for patch in new.patches {
-                let (path, timeline) =
-                    (self.route.path, self.route.path.segment(patch.at).timeline);
+                let path = self.route.path;
+                let timeline = self.route.path.segment(patch.at).timeline;
                 patch.write(patch.new, (&self.spool, timeline), path.segment_size)?;
                 self.patches.lock().push(patch);
             }
@@ -209,10 +215,13 @@ impl<'a, E: Engine> Feed<'a, E> {
         mut ready: mpsc::Receiver<Position>,
     ) -> Result<()> {
         let Some((requests, mut answers)) = pipes else { return Ok(()) };
-        let (path, wal_dir) = (self.route.path, self.dir.join("pg_wal"));
-        let (mut requests, mut given) = (BufReader::new(requests).lines(), VecDeque::new());
+        let path = self.route.path;
+        let wal_dir = self.dir.join("pg_wal");
+        let mut requests = BufReader::new(requests).lines();
+        let mut given = VecDeque::new();
         // PostgreSQL first reads the checkpoint record, which can be in a later segment.
-        let (first, mut has_begun) = (path.segment(self.route.backup.start), false);
+        let first = path.segment(self.route.backup.start);
+        let mut has_begun = false;
         while let Some(name) = requests.next_line().await.context("read", &self.spool)? {
             let timeline = history::timeline_of(&name);
             if timeline.is_some_and(|it| path.contains(Position { timeline: it, lsn: Lsn(0) })) {
@@ -275,8 +284,9 @@ impl<'a, E: Engine> Feed<'a, E> {
     /// Removes the spool, and undoes the patches: other servers will replay this WAL. `fork` is where a new timeline
     /// has begun, with a copy of the segment up to there.
     pub async fn clean_up(self, fork: Option<Lsn>) -> Result<()> {
-        let (path, wal_dir, patches) =
-            (self.route.path, self.dir.join("pg_wal"), self.patches.into_inner());
+        let path = self.route.path;
+        let wal_dir = self.dir.join("pg_wal");
+        let patches = self.patches.into_inner();
         for file in entries(&wal_dir)? {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             let Some((timeline, number)) = segment_of(&name, path.segment_size) else { continue };

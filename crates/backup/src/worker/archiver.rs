@@ -33,7 +33,8 @@ enum Work {
 impl Worker {
     /// `epoch` is the one in which this member is the primary. Without it, the member only stores the segments that it has.
     pub(super) async fn archive(&self, epoch: Option<Epoch>) {
-        let (mut histories, mut pause) = (None, TICK);
+        let mut histories = None;
+        let mut pause = TICK;
         loop {
             let work = self.node.until(|view| self.due(view, epoch.is_some())).await;
             let step = async {
@@ -66,7 +67,8 @@ impl Worker {
 
     /// Succeeds when one store has the WAL up to `end`.
     pub(super) async fn complete_any_archive(&self, epoch: Epoch, end: Lsn) -> Result<()> {
-        let (state, mut pending) = (self.node.state(), Vec::new());
+        let state = self.node.state();
+        let mut pending = Vec::new();
         for store in self.stores().filter(|store| store.own_archive(&state).is_some()) {
             pending.push(Box::pin(store.archive_until(epoch, end)));
         }
@@ -153,8 +155,8 @@ impl Worker {
         histories: &mut Histories,
     ) -> Result<()> {
         let epoch = as_primary.unwrap_or_else(|| self.node.state().epoch());
-        let (seen, resumed) =
-            (archive.next, path.resume(&self.node.state().timelines, archive.next));
+        let seen = archive.next;
+        let resumed = path.resume(&self.node.state().timelines, archive.next);
         if resumed != seen {
             return self.advance(epoch, seen, resumed, Progress::ByLeader).await;
         }
@@ -212,7 +214,8 @@ impl Worker {
     /// Lets one standby archive a segment. Two that write the same file at the same time can damage it.
     async fn delegate(&self, epoch: Epoch, segment: Position, path: &WalPath) -> Result<()> {
         self.advance(epoch, segment, segment, Progress::LeaderLacks).await?;
-        let (mut helper, mut deadline) = (None, Instant::now() + MISSING_LIMIT);
+        let mut helper = None;
+        let mut deadline = Instant::now() + MISSING_LIMIT;
         let is_archived = self.node.until(|view| {
             if self.own_archive(view.state).is_none_or(|it| it.next != segment) {
                 return Some(true);

@@ -90,7 +90,8 @@ impl Worker {
         meter: &Meter<'_>,
     ) -> Result<Vec<String>> {
         let previous = engine.backups().await?.pop();
-        let (state, timeline) = (self.node.state(), self.path()?.timeline);
+        let state = self.node.state();
+        let timeline = self.path()?.timeline;
         let order = BackupOrder {
             // An incremental backup would inherit the flaw, or depend on the backup of a copy of the cluster.
             full: full

@@ -94,7 +94,8 @@ impl Worker {
                 let is_idle = !archive.needs_backup && view.state.backups.running.is_none();
                 is_idle.then_some(view.state.backups.begun)
             };
-            let (begun, began) = (self.node.until(is_due).await, Instant::now());
+            let begun = self.node.until(is_due).await;
+            let began = Instant::now();
             let judged = async { self.judge_store(&self.engine()?).await }.await;
             // A task changes the store.
             if self.node.state().backups.begun != begun {
@@ -135,8 +136,8 @@ impl Worker {
         (contents, path, judgement): &(Contents, WalPath, Judgement),
     ) -> Result<bool> {
         self.report(Detector::Recoverability, judgement.problem.clone());
-        let (state, recoverable_since) =
-            (self.node.state(), judgement.recoverable_since.unwrap_or_default());
+        let state = self.node.state();
+        let recoverable_since = judgement.recoverable_since.unwrap_or_default();
         let recorded = self.own_archive(&state).and_then(|archive| archive.recoverable_since);
         if state.feature_level >= V0_6_0 && recorded != Some(recoverable_since) {
             let destination = self.config.destination.clone();

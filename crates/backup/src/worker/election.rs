@@ -87,7 +87,8 @@ async fn first_to_answer<'a>(
     fetch: &Fetch,
 ) -> Result<Option<Source<'a>>> {
     let stores = store::best_first(node);
-    let (mut answers, mut outcome) = (FuturesUnordered::new(), Ok(()));
+    let mut answers = FuturesUnordered::new();
+    let mut outcome = Ok(());
     for (config, archive, path) in &stores {
         answers.push(Source::open(
             node,

@@ -121,7 +121,8 @@ async fn plan<'a>(
     let timeline = Timeline(highest.max().map_or(1, |it| it.0).saturating_add(1));
     let request =
         &Request { accept_gap, replaces_nothing: true, ..Request::new(source.target.clone()) };
-    let (install, data_dir) = (local.postgres.install(), local.node.data_dir());
+    let install = local.postgres.install();
+    let data_dir = local.node.data_dir();
     let planner = Planner { install, data_dir, request, accept_gap: ACCEPT_GAP };
     let open = |config: &BackupConfig| {
         let unused = || Opened::Nothing("it is not used for this restore".to_owned());
@@ -153,7 +154,8 @@ pub(super) async fn restore_other_cluster(local: &LocalBackups, source: &FirstDa
         "restoring the first data"
     );
     rebuild::link_wal_dir(&local.postgres)?;
-    let (meter, for_log) = (local.meter(), plan.for_log());
+    let meter = local.meter();
+    let for_log = plan.for_log();
     local.site(&engine, &meter).restore(&for_log, plan.route(), (timeline, || None)).await?;
     let marker = Place::of(local.node.data_dir())?.stage(Stage::New).join(NEW_DATA);
     Ok(files::write_atomic(&marker, b"", 0o600)?)

@@ -22,7 +22,8 @@ async fn flush_one(node: &NodeHandle) -> bool {
     let flushed = async {
         propose(node, BackupCommand::AskFlush).await.ok()?;
         let asked = node.state().backups.archive.as_ref()?.flushes_asked;
-        let (end, mut next) = (node.with_view(|view| view.leader_lsn()), None);
+        let end = node.with_view(|view| view.leader_lsn());
+        let mut next = None;
         let look = |view: &ClusterView<'_>| match view.state.backups.foremost() {
             Some(archive) if archive.flushes_done >= asked => Seen::Result(true),
             _ if view.leader().is_none() => Seen::Result(false),
@@ -43,7 +44,8 @@ async fn flush_one(node: &NodeHandle) -> bool {
 /// the archived WAL.
 pub async fn flush(node: &NodeHandle) -> (bool, Lsn) {
     let is_flushed = flush_one(node).await;
-    let (end, mut last) = (node.state().archived_anywhere().unwrap_or_default(), None);
+    let end = node.state().archived_anywhere().unwrap_or_default();
+    let mut last = None;
     let look = |view: &ClusterView<'_>| {
         let working =
             view.state.backups.archives().filter(|archive| is_flushed && view.store_works(archive));

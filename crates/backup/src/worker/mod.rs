@@ -90,7 +90,8 @@ impl LocalBackups {
     pub fn start(&self, notify: impl Fn(Event) + Send + Sync + 'static) -> Result<()> {
         let Some(config) = &self.node.config.backup else { return Ok(()) };
         scripts::install(self.node.data_dir())?;
-        let (notify, problems) = (Arc::new(notify), Arc::default());
+        let notify = Arc::new(notify);
+        let problems = Arc::default();
         let worker = |config: &BackupConfig, second| {
             Arc::new(Worker {
                 node: self.node.clone(),
@@ -244,7 +245,8 @@ impl Worker {
     }
 
     fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
-        let (install, data_dir) = (self.postgres.install(), self.node.data_dir());
+        let install = self.postgres.install();
+        let data_dir = self.node.data_dir();
         Site { engine, install, data_dir, jobs: self.config.jobs, meter }
     }
 

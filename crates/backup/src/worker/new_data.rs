@@ -154,7 +154,8 @@ async fn backup_for_copy(
         tokio::time::timeout(limit, store::contents(&local.node, config, engine, Scope::All));
     let slow = |_| BackupError(format!("its listing takes more than {} s", limit.as_secs()));
     let contents = listing.await.map_err(slow)??;
-    let (catalog, none) = (&contents.catalog, || BackupError("it has no good backup".to_owned()));
+    let catalog = &contents.catalog;
+    let none = || BackupError("it has no good backup".to_owned());
     let backup = catalog.good(path).next().ok_or_else(none)?;
     if !is_wanted && backup.bytes < MIN_BYTES.max(archive.next.lsn.bytes_since(backup.start)) {
         return Ok(None);

@@ -68,11 +68,12 @@ impl Worker {
         let engine = self.engine()?;
         self.require_own_place(&engine).await?;
         engine.create(self.database().await?).await?;
-        let (state, unknown) =
-            (self.node.state(), || BackupError("cannot read the control file".to_owned()));
+        let state = self.node.state();
+        let unknown = || BackupError("cannot read the control file".to_owned());
         let segment_size = self.postgres.data.segment_size().await.ok_or_else(unknown)?;
         let path = WalPath::current(&state.timelines, segment_size).ok_or_else(unknown)?;
-        let (destination, at) = (self.config.destination.clone(), clock::wall());
+        let destination = self.config.destination.clone();
+        let at = clock::wall();
         let mut from = path.segment(self.node.statuses.own().position.lsn);
         for archive in self.abandoned_archives(&state) {
             // The name of the archive is unique, so a store that has its backups is the same one, or a copy of it.

@@ -28,11 +28,13 @@ pub async fn preview<'a>(
     request: &Request,
     store: &str,
 ) -> Result<Preview<'a>> {
-    let (config, state, data_dir) = (&node.config, node.state(), node.data_dir());
+    let config = &node.config;
+    let state = node.state();
+    let data_dir = node.data_dir();
     let backup = store::configured(config)?;
     choice::named(backup, store)?;
-    let (programs, major) =
-        (config.postgresql.programs.clone(), state.postgres_major().unwrap_or_default());
+    let programs = config.postgresql.programs.clone();
+    let major = state.postgres_major().unwrap_or_default();
     let install = howdah_os::spawn_blocking(move || programs.find(major)).await?;
     let install = &install.map_err(|why| BackupError(why.to_string()))?;
     // The leader has all WAL that is not archived yet.

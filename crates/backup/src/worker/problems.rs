@@ -61,7 +61,8 @@ impl Worker {
         if self.other_store().is_none() {
             return self.node.problems.set(detector, problem.map(Problem::Backup));
         }
-        let (mut found, name) = (self.problems.lock(), self.config.name);
+        let mut found = self.problems.lock();
+        let name = self.config.name;
         if let Some(problem) = problem {
             found.insert((name, detector), problem);
         } else if found.remove(&(name, detector.clone())).is_some() {
@@ -99,7 +100,8 @@ impl Worker {
     }
 
     fn publish_problems(&self, state: &ClusterState) {
-        let (found, name) = (self.problems.lock(), self.config.name);
+        let found = self.problems.lock();
+        let name = self.config.name;
         for ((_, detector), problem) in found.iter().filter(|((store, _), _)| *store == name) {
             // To keep WAL from accumulating, the other store only has to accept it.
             let concerns_wal = matches!(problem, BackupProblem::NotArchiving { .. });
@@ -123,7 +125,8 @@ impl Worker {
     }
 
     fn report_tasks(&self, view: &ClusterView<'_>) {
-        let (state, destination) = (view.state, &self.config.destination);
+        let state = view.state;
+        let destination = &self.config.destination;
         let results = |task: &Task| state.backups.results_in(destination, task);
         let of_leader = |detector, find: &dyn Fn() -> Option<BackupProblem>| {
             self.report(detector, own_epoch(view).and_then(|_| find()))
@@ -142,8 +145,8 @@ impl Worker {
                 self.own_archive(state).filter(|archive| state.backups.catches_up(archive))?;
             let is_reported =
                 self.problems.lock().contains_key(&(self.config.name, Detector::NotArchiving));
-            let (waiting, cause) =
-                (view.segments_waiting_for(archive), Diagnostic("it is catching up".to_owned()));
+            let waiting = view.segments_waiting_for(archive);
+            let cause = Diagnostic("it is catching up".to_owned());
             (!is_reported).then_some(BackupProblem::NotArchiving { waiting, cause })
         });
     }
@@ -163,7 +166,8 @@ impl Worker {
 
     /// A backup may take until the next scheduled time.
     fn overdue(&self, state: &ClusterState) -> Option<BackupProblem> {
-        let (backups, calendar) = (&state.backups, self.calendar(state));
+        let backups = &state.backups;
+        let calendar = self.calendar(state);
         let success =
             backups.results_in(&self.config.destination, &BACKUP).find(|it| it.result.is_ok());
         let last = success.map_or(self.own_archive(state)?.opened_at, |it| it.at);
@@ -191,7 +195,8 @@ fn slow_drill<'a>(drills: impl Iterator<Item = &'a Ended>) -> Option<BackupProbl
         Ok(Done::Drilled { recovery_ms, .. }) => Some(recovery_ms),
         _ => None,
     });
-    let (last, before) = (times.next()?, times.next()?);
+    let last = times.next()?;
+    let before = times.next()?;
     (last > COMPARABLE_MS.max(before.saturating_mul(2)))
         .then_some(BackupProblem::SlowDrill { seconds: last / 1000, before: before / 1000 })
 }

@@ -49,7 +49,8 @@ impl Worker {
             sent.push(segment);
         }
         if let Some(first) = sent.first().map(|segment| file_name(*segment, path.segment_size)) {
-            let (store, count) = (&self.config.destination, sent.len());
+            let store = &self.config.destination;
+            let count = sent.len();
             tracing::warn!(store, count, first, "the store had lost segments; stored them again");
         }
         Ok(!sent.is_empty())

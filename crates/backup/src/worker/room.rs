@@ -44,7 +44,8 @@ impl Worker {
     /// Returns whether the reserve was released. That happens only when all WAL is archived, because PostgreSQL would otherwise
     /// fill this space, too.
     async fn tend_reserve(&self) -> Result<bool> {
-        let (state, data_dir) = (self.node.state(), self.node.data_dir().to_owned());
+        let state = self.node.state();
+        let data_dir = self.node.data_dir().to_owned();
         let (Some(archive), Some(next)) = (state.backups.foremost(), state.archived_anywhere())
         else {
             return Ok(false);

@@ -44,7 +44,8 @@ pub fn choose_runner(
     has_tls: bool,
     (task, attempt): (&Task, u32),
 ) -> Option<MemberName> {
-    let (leader, end) = (view.leader()?, view.leader_lsn()?);
+    let leader = view.leader()?;
+    let end = view.leader_lsn()?;
     // The runner of a backup connects to the leader with its certificate.
     let needs_leader = !(config.prefers_standby && has_tls);
     let is_backup = matches!(task, Task::Backup { .. });
@@ -121,7 +122,8 @@ impl Worker {
     }
 
     fn due_run(&self, view: &ClusterView<'_>, epoch: Epoch) -> Option<Run> {
-        let (backups, at) = (&view.state.backups, clock::wall());
+        let backups = &view.state.backups;
+        let at = clock::wall();
         let is_permitted =
             view.state.permits(Request::Unattended) && view.state.permits(Request::Backup);
         let open = self

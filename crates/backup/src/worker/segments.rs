@@ -123,7 +123,8 @@ impl Worker {
         if timeline == Timeline(1) || *known >= Some(timeline) {
             return Ok(());
         }
-        let (engine, _alone) = (self.engine()?, self.pushing_histories.lock().await);
+        let engine = self.engine()?;
+        let _alone = self.pushing_histories.lock().await;
         let mut stored = engine.contents(Scope::Outline).await?.history_files;
         // A copy of the cluster that has skipped numbers has marked them as unused.
         if stored.last() > Some(&path.timeline) {
@@ -139,7 +140,8 @@ impl Worker {
         let numbers = (archive.first_timeline.0.max(2)..=timeline.0).rev().map(Timeline);
         // The highest first: the last file in the archive must be that of a real timeline.
         for number in numbers.filter(|it| !stored.contains(it)).collect::<Vec<_>>() {
-            let (name, ancestors) = (history::file_name(number), &path.ancestors);
+            let name = history::file_name(number);
+            let ancestors = &path.ancestors;
             let nth = ancestors.iter().position(|it| it.timeline == number);
             let mut text = match nth.or((number == path.timeline).then_some(ancestors.len())) {
                 Some(nth) => {

@@ -51,7 +51,8 @@ impl Worker {
     }
 
     async fn store_settings(&self) -> Result<()> {
-        let (engine, text) = (self.engine()?, cluster::for_store(&self.node.state().settings));
+        let engine = self.engine()?;
+        let text = cluster::for_store(&self.node.state().settings);
         if engine.settings().await.ok().flatten().as_ref() == Some(&text) {
             return Ok(());
         }
@@ -73,7 +74,8 @@ impl Worker {
 
 /// Puts the settings of the cluster that has written this archive in force, unless an operator has changed those of the new one.
 pub(super) async fn restore(local: &LocalBackups, engine: &PgBackRest) -> Result<()> {
-    let (node, state) = (&local.node, local.node.state());
+    let node = &local.node;
+    let state = local.node.state();
     if state.settings_history.versions.back().is_some_and(|version| version.by != AUTHOR) {
         return Ok(());
     }
@@ -84,7 +86,8 @@ pub(super) async fn restore(local: &LocalBackups, engine: &PgBackRest) -> Result
         );
         return Ok(());
     };
-    let (mut config, servers) = (node.config.clone(), state.members.len());
+    let mut config = node.config.clone();
+    let servers = state.members.len();
     config.postgresql.bin_dir.clone_from(&local.postgres.install().bin_dir);
     // PostgreSQL's programs validate the parameters.
     let read =
@@ -101,7 +104,8 @@ pub(super) async fn restore(local: &LocalBackups, engine: &PgBackRest) -> Result
     }
     let mut keys = changes.iter().map(|change| change.key.as_str()).collect::<Vec<_>>().join(", ");
     clip(&mut keys);
-    let (seen, by) = (state.settings_history.version(), AUTHOR.to_owned());
+    let seen = state.settings_history.version();
+    let by = AUTHOR.to_owned();
     let command = ChangeSettings { seen, settings, keys, by, at: clock::wall() };
     let applied = node.apply(command, Proposer::Member).await;
     applied

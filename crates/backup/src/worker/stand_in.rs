@@ -26,8 +26,8 @@ fn has_primary(view: &ClusterView<'_>) -> bool {
 
 /// The last leader or, if that is unreachable, the reachable member whose ballot has the most WAL.
 fn archiver<'a>(view: &ClusterView<'a>) -> Option<&'a MemberName> {
-    let (state, is_reachable) =
-        (view.state, |name: &MemberName| view.recent_status(name).is_some());
+    let state = view.state;
+    let is_reachable = |name: &MemberName| view.recent_status(name).is_some();
     let holder = &state.leader.as_ref()?.holder;
     if is_reachable(holder) {
         return Some(holder);

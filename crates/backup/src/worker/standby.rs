@@ -32,7 +32,8 @@ impl Worker {
     }
 
     async fn update_files(&self) -> Result<()> {
-        let (state, data_dir) = (self.node.state(), self.node.data_dir().to_owned());
+        let state = self.node.state();
+        let data_dir = self.node.data_dir().to_owned();
         let open = store::best_first(&self.node);
         let path = open.first().map(|(.., path)| path.clone());
         let order: Option<Vec<_>> = self
@@ -88,7 +89,8 @@ impl Worker {
             self.publish_store(|facts| facts.has_segment = None);
             return Ok(());
         };
-        let (segment, next) = (archive.next, path.after(archive.next));
+        let segment = archive.next;
+        let next = path.after(archive.next);
         let (is_complete, delegated) = self.node.with_view(|view| {
             // A standby that streams has no diverged WAL.
             let is_complete = view.own.streaming_epoch == Some(state.epoch())

@@ -80,7 +80,8 @@ impl Archived {
         let name = file_name(self.path.segment(Lsn(end.lsn.0 - 1)), self.path.segment_size);
         crate::create_dir(&dir)?;
         let fetched = wal::fetch(&self.engine, node.data_dir(), &name, &dir.join(&name)).await;
-        let (path, in_dir) = (self.path.clone(), dir.clone());
+        let path = self.path.clone();
+        let in_dir = dir.clone();
         let major = node.state().members.get(&node.me).map_or(0, |it| it.postgres_major);
         let search = move || wal::scan(in_dir, &path).last_commit(end.lsn, 1, major);
         let found = howdah_os::spawn_blocking(search).await?;
@@ -133,7 +134,8 @@ async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Re
     let data_dir = node.data_dir();
     let (own, _) =
         postgres.data.disk_end(&ControlData::read(postgres.install(), data_dir).await?).await?;
-    let (mut answers, mut outcomes) = (FuturesUnordered::new(), Vec::new());
+    let mut answers = FuturesUnordered::new();
+    let mut outcomes = Vec::new();
     for config in store::configured(&node.config)?.stores() {
         answers.push(read_until(node, config, (own, end)));
     }

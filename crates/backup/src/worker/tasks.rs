@@ -70,7 +70,8 @@ impl Worker {
             Ok(done) => tracing::info!("the {} has ended: {done}", run.task),
             Err(why) => tracing::warn!(why = why.0, "the {} has failed", run.task),
         }
-        let (recoverable_since, at) = (findings.recoverable_since, clock::wall());
+        let recoverable_since = findings.recoverable_since;
+        let at = clock::wall();
         let end = BackupCommand::End { id: run.id, result, recoverable_since, at };
         while propose(&self.node, end.clone()).await.is_err() {
             sleep(TICK).await;
@@ -79,8 +80,10 @@ impl Worker {
 
     /// The backup itself has succeeded, so the failure of its expiry is recorded as a task of its own.
     async fn record_failed_expiry(&self, backup: &Run, cause: BackupError) -> Result<()> {
-        let (state, at) = (self.node.state(), clock::wall());
-        let (id, epoch) = (state.backups.begun.saturating_add(1), state.epoch());
+        let state = self.node.state();
+        let at = clock::wall();
+        let id = state.backups.begun.saturating_add(1);
+        let epoch = state.epoch();
         let run =
             Run { id, task: Task::Expire, epoch, at, slot: None, attempt: 0, ..backup.clone() };
         propose(&self.node, BackupCommand::Begin(run)).await?;
@@ -139,7 +142,8 @@ impl Worker {
     }
 
     async fn expire(&self, engine: &impl Engine, since: &mut Option<WallTime>) -> Result<Done> {
-        let (mut catalog, path) = (self.catalog(engine, since).await?, self.path()?);
+        let mut catalog = self.catalog(engine, since).await?;
+        let path = self.path()?;
         let state = self.node.state();
         let configured = self.config.retention(&state.settings);
         let retention =
@@ -210,10 +214,8 @@ impl Worker {
         let engine = site.engine;
         flush(&self.node).await;
         let mut contents = store::contents(&self.node, &self.config, engine, Scope::All).await?;
-        let (branch, mut at) = (
-            Branch::newest(engine, &contents).await?,
-            clock::wall().0.saturating_sub(DRILL_AGE_MS),
-        );
+        let branch = Branch::newest(engine, &contents).await?;
+        let mut at = clock::wall().0.saturating_sub(DRILL_AGE_MS);
         let is_too_early =
             contents.catalog.backup_for(&branch.path, &Target::Time(at * 1000)).is_none();
         if is_too_early || branch.restored.is_some_and(|it| it.at.0 > at) {
@@ -224,8 +226,8 @@ impl Worker {
             flush(&self.node).await;
             contents = store::contents(&self.node, &self.config, engine, Scope::All).await?;
         }
-        let (reader, request) =
-            (Reader::new(site, &contents).await?, &Request::new(Target::Time(at * 1000)));
+        let reader = Reader::new(site, &contents).await?;
+        let request = &Request::new(Target::Time(at * 1000));
         let accept_gap = "`howdah restore --accept-gap`";
         let plan =
             Planning { reader: &reader, contents: &contents, request, accept_gap }.plan().await?;

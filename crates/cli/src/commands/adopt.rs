@@ -27,7 +27,8 @@ pub struct AdoptArgs {
 pub(super) async fn run(global: &Global, args: &AdoptArgs) -> Result<u8, Failure> {
     let (config, _) =
         Config::load(&config_file(global)).map_err(|why| Failure::Usage(why.to_string()))?;
-    let (raft_dir, data_dir) = (&config.raft.data_dir, &config.postgresql.data_dir);
+    let raft_dir = &config.raft.data_dir;
+    let data_dir = &config.postgresql.data_dir;
     let lock = File::open(raft_dir.join("lock")).map_err(|why| {
         Failure::Refused(format!(
             "cannot use the replicated log in {}: {why}; run this command as root on a member",

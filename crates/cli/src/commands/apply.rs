@@ -196,8 +196,8 @@ impl Apply<'_> {
             view.removed_members =
                 present.filter(|name| !wanted.contains(*name)).cloned().collect();
         }
-        let (settings, objects) =
-            (self.edit_settings(None).await?, self.provision(&self.desired.objects, true).await?);
+        let settings = self.edit_settings(None).await?;
+        let objects = self.provision(&self.desired.objects, true).await?;
         let risk = |change: &SettingChange| {
             let SettingChange { key, old, new, needs_restart } = change.clone();
             Change { key, old, new, needs_restart }.risk()

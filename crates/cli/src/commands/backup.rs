@@ -111,7 +111,8 @@ pub(super) async fn until_ended(global: &Global, task: BackupTask) -> Result<Bac
 }
 
 pub(super) fn report(global: &Global, task: BackupTask) -> Result<u8, Failure> {
-    let (code, view) = (if task.done { DONE } else { REFUSED }, TaskView::from(task));
+    let code = if task.done { DONE } else { REFUSED };
+    let view = TaskView::from(task);
     output::print(&render(global.output, &view, || view.text())?)?;
     Ok(code)
 }

@@ -142,8 +142,8 @@ impl Job {
         let source = Source::read(&dir.join(CHART_FILE), None).await;
         let desired = source.and_then(|source| source.desired()).map_err(Failure::Usage)?;
         // `resize` adds and removes the members.
-        let (desired, endpoints) =
-            (Desired { members: None, ..desired }, client::endpoints(&global)?);
+        let desired = Desired { members: None, ..desired };
+        let endpoints = client::endpoints(&global)?;
         Ok(Self { release, config, desired, global, endpoints, _keys: keys })
     }
 

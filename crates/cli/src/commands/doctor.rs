@@ -48,7 +48,8 @@ pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
 }
 
 pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
-    let ((config, mut findings), mut summary) = (local_problems(global), None);
+    let (config, mut findings) = local_problems(global);
+    let mut summary = None;
     let mut left_behind = Vec::new();
     match client::endpoints(global) {
         Ok(endpoints) => match client::reach(&endpoints).await {

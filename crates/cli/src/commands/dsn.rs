@@ -33,7 +33,8 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
     if let Some(why) = advice::refusal(args.format, &target) {
         return Err(Failure::Refused(why));
     }
-    let (dsn, warning) = (dsn::render(args.format, &target), advice::warning(args.format, &target));
+    let dsn = dsn::render(args.format, &target);
+    let warning = advice::warning(args.format, &target);
     // A proxy with `raft.password` has no file with the CA.
     let lacks_ca =
         target.verification.is_none() && !args.target.no_verify && ca_file(global).is_none();

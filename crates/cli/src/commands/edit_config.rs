@@ -45,7 +45,8 @@ pub(super) async fn run(global: &Global, args: &EditConfigArgs) -> Result<u8, Fa
     for (key, text) in args.set.iter().map(|(key, text)| (key.clone(), text)).chain(parameters) {
         patch_for(&mut document, &key, value(&key, text)?);
     }
-    let (json, replace) = (document.to_string(), args.replace.is_some());
+    let json = document.to_string();
+    let replace = args.replace.is_some();
     review(global, &args.review, EditConfigRequest { json, replace, ..Default::default() }).await
 }
 
@@ -130,7 +131,8 @@ pub(super) async fn review(
         answer = client::reach(&endpoints).await?.client.edit_config(request).await?.into_inner();
     }
     let changes = answer.changes.iter().map(Into::into).collect();
-    let (version, pending_members) = (answer.version, answer.pending_members.clone());
+    let version = answer.version;
+    let pending_members = answer.pending_members.clone();
     let view = EditView { dry_run: args.dry_run, version, changes, warnings, pending_members };
     output::print(&output::render(global.output, &view, || result(&answer, is_made))?)?;
     Ok(DONE)

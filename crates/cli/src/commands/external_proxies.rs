@@ -76,9 +76,10 @@ fn backend(member: &MemberReport) -> Result<HaproxyServer, Failure> {
     // On HAProxy's machine, a loopback address would not lead to the member.
     let is_loopback =
         rest.host.parse().map_or(rest.host == "localhost", |ip: IpAddr| ip.is_loopback());
-    let (rest_host, rest_port) =
-        (Some(rest.host).filter(|_| !is_same_host && !is_loopback), rest.port);
+    let rest_host = Some(rest.host).filter(|_| !is_same_host && !is_loopback);
+    let rest_port = rest.port;
     let rest_tls = member.api_url.starts_with("https:");
-    let (name, postgres) = (member.name.0.clone(), member.host.clone());
+    let name = member.name.0.clone();
+    let postgres = member.host.clone();
     Ok(HaproxyServer { name, postgres, rest_host, rest_port, rest_tls })
 }

@@ -19,7 +19,8 @@ const GROUPS: [(&str, &str); 8] = [
 
 /// The command line, with the grouped list in place of clap's own.
 pub fn command_line() -> clap::Command {
-    let (command, mut list) = (Cli::command(), String::new());
+    let command = Cli::command();
+    let mut list = String::new();
     for (heading, names) in GROUPS {
         let _ = writeln!(list, "\n {heading}");
         for name in names.split(' ') {

@@ -265,7 +265,8 @@ fn installation(args: &InitArgs, dir: &Path, member: &MemberArg) -> Installation
 
 /// `started` is a member with PostgreSQL, if the cluster has been installed.
 fn for_people(view: &InitView, started: Option<&MemberArg>) -> String {
-    let (dir, count) = (view.dir.display(), view.members.len());
+    let dir = view.dir.display();
+    let count = view.members.len();
     let members = if count == 1 { "1 member".to_owned() } else { format!("{count} members") };
     let renewal = match view.renews {
         true => "the members renew their certificates themselves".to_owned(),

@@ -141,7 +141,8 @@ fn require_majority(status: &ClusterReport) -> Result<(), Failure> {
 }
 
 async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<FilesView, Failure> {
-    let (status, dry_run) = (&reached.status.clone(), args.files.dry_run);
+    let status = &reached.status.clone();
+    let dry_run = args.files.dry_run;
     require_majority(status)?;
     let prospect = |name: &str, is_witness| site::outlook(status, (name, is_witness), &args.files);
     if !args.member.contains('=') {
@@ -312,7 +313,8 @@ async fn replace(
 }
 
 fn for_people(view: &FilesView) -> String {
-    let (name, verb) = (&view.name, if view.dry_run { "Would create" } else { "Created" });
+    let name = &view.name;
+    let verb = if view.dry_run { "Would create" } else { "Created" };
     if view.installed {
         return format!("{name} is installed and ready.\n");
     }

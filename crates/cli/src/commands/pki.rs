@@ -194,7 +194,8 @@ pub(super) fn status(global: &Global, args: &PkiStatusArgs) -> Result<u8, Failur
     }
     let table = || {
         let row = |view: &CertificateView| {
-            let (file, hosts) = (view.file.display().to_string(), view.hosts.join(" "));
+            let file = view.file.display().to_string();
+            let hosts = view.hosts.join(" ");
             let left = format!("{} d", view.days_left);
             vec![file, view.holder.clone(), hosts, view.ends.clone(), left, view.state.to_owned()]
         };

@@ -53,7 +53,8 @@ pub(super) fn say_what_is_left_out(
     sequence: &Sequence,
     index: usize,
 ) -> Result<(), Failure> {
-    let (member, rest) = (&sequence.steps[index].member, list(sequence.restarts_after(index)));
+    let member = &sequence.steps[index].member;
+    let rest = list(sequence.restarts_after(index));
     if rest.is_empty() {
         return Ok(());
     }

@@ -32,8 +32,8 @@ fn pgbouncer_address(text: &str) -> Result<String, &'static str> {
 
 pub(super) async fn run(global: &Global, args: &ProxyArgs) -> Result<u8, Failure> {
     let listen = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
-    let (mut terminate, mut interrupt) =
-        (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     let (config, warnings) = load_with_secret(global, args.pgbouncer.as_deref()).await?;
     warn(&warnings);
     let access = access(&config, Role::Viewer)?;

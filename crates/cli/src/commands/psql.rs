@@ -29,7 +29,8 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         );
     }
     let status = client::reach(&client::endpoints(global)?).await?.status;
-    let (mut target, mut psql) = (target(global, &status, &args.target)?, Command::new("psql"));
+    let mut target = target(global, &status, &args.target)?;
+    let mut psql = Command::new("psql");
     if var_os("PGSSLMODE").is_some() && args.target.sslrootcert.is_none() {
         target.verification = None;
     }

@@ -98,8 +98,8 @@ pub(super) async fn ask_member(endpoint: &Endpoints) -> Option<String> {
 }
 
 async fn get_ready(address: SocketAddr) -> Option<ReadyView> {
-    let (mut stream, mut text) =
-        (tokio::net::TcpStream::connect(address).await.ok()?, String::new());
+    let mut stream = tokio::net::TcpStream::connect(address).await.ok()?;
+    let mut text = String::new();
     stream.write_all(b"GET /ready HTTP/1.0\r\nHost: localhost\r\n\r\n").await.ok()?;
     stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut text).await.ok()?;
     let view: ReadyView = serde_json::from_str(text.split_once("\r\n\r\n")?.1).ok()?;

@@ -67,7 +67,8 @@ pub struct RecoverView {
 }
 
 pub(super) async fn run(global: &Global, args: &RecoverArgs) -> Result<u8, Failure> {
-    let (mut endpoints, format) = (client::endpoints(global)?, global.output);
+    let mut endpoints = client::endpoints(global)?;
+    let format = global.output;
     if let Some(name) = &args.keep {
         endpoints.addresses = vec![address_of(name, &client::reach(&endpoints).await?)?];
     }
@@ -206,8 +207,8 @@ async fn wait_for_leader(
     plan: &RecoverResponse,
     ttl_ms: u64,
 ) -> Result<Reached, Failure> {
-    let (mut deadline, mut last) =
-        (Instant::now() + LIMIT + Duration::from_millis(ttl_ms), String::new());
+    let mut deadline = Instant::now() + LIMIT + Duration::from_millis(ttl_ms);
+    let mut last = String::new();
     let mut seen = (None, Instant::now());
     while Instant::now() < deadline {
         sleep(PAUSE).await;

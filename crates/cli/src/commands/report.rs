@@ -122,8 +122,8 @@ async fn of_cluster(collected: &mut Collected, client: &mut Client) {
         settings.and_then(|it| output::render(Format::Json, &without_secrets(it), String::new)),
     );
     let events = async {
-        let (mut stream, mut text) =
-            (client.events(EventsRequest { follow: false }).await?.into_inner(), String::new());
+        let mut stream = client.events(EventsRequest { follow: false }).await?.into_inner();
+        let mut text = String::new();
         while let Some(event) = stream.message().await? {
             text += &changes::event(&event);
         }
@@ -161,7 +161,8 @@ fn without_secrets(mut settings: serde_json::Value) -> serde_json::Value {
 /// Each member has its own view, and its own logs.
 async fn of_members(collected: &mut Collected, reached: &Reached, endpoints: &Endpoints) {
     for member in reached.status.all_members() {
-        let (name, address) = (&member.name, address(reached, member));
+        let name = &member.name;
+        let address = address(reached, member);
         let ask = async |client: &mut Client| {
             let status =
                 client.status(StatusRequest { watch: false }).await?.into_inner().message().await?;
@@ -234,7 +235,8 @@ fn write_archive(
 }
 
 pub(super) async fn run(global: &Global, args: &ReportArgs) -> Result<u8, Failure> {
-    let (mut collected, now) = (Collected::default(), jiff::Timestamp::now());
+    let mut collected = Collected::default();
+    let now = jiff::Timestamp::now();
     let (config, _) = doctor::local_problems(global);
     collected.add("doctor.txt", Box::pin(doctor::examine(global)).await.map(|view| view.text()));
     let reached = async {
@@ -256,7 +258,8 @@ pub(super) async fn run(global: &Global, args: &ReportArgs) -> Result<u8, Failur
     }
     let Collected { mut files, missing } = collected;
     let missing_lines: String = missing.iter().map(|what| format!("Missing: {what}\n")).collect();
-    let (version, system) = (env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
+    let version = env!("CARGO_PKG_VERSION");
+    let system = std::env::consts::ARCH;
     files.insert(
         "README.txt".to_owned(),
         format!("Written by howdah {version} ({system}) at {now:.0}.\n{missing_lines}"),
@@ -272,7 +275,8 @@ pub(super) async fn run(global: &Global, args: &ReportArgs) -> Result<u8, Failur
         .map_err(|why| Failure::Error(format!("cannot write {file}: {why}; name another file")))?;
     let view = ReportView { file, files: files.into_keys().collect(), missing };
     let text = || {
-        let (file, count) = (plain(&view.file), view.files.len());
+        let file = plain(&view.file);
+        let count = view.files.len();
         format!(
             "{missing_lines}Wrote {file}, with {count} files. It has no passwords, but names and addresses; read it before you share it.\n"
         )

@@ -94,7 +94,8 @@ fn action(args: &RestoreArgs) -> Action {
 }
 
 async fn until_writable(global: &Global) -> Result<(), Failure> {
-    let (endpoints, mut deadline) = (client::endpoints(global)?, Instant::now() + OPEN_LIMIT);
+    let endpoints = client::endpoints(global)?;
+    let mut deadline = Instant::now() + OPEN_LIMIT;
     loop {
         let status = client::reach(&endpoints).await?.status;
         let Some(why) = status.not_serving() else { return Ok(()) };

@@ -125,7 +125,8 @@ async fn restore(
     };
     let restore =
         Box::pin(PrivateRestore::plan(config, &request, sources)).await.map_err(refused)?;
-    let (backup, forecast) = (&restore.offer.plan.backup, &restore.offer.forecast);
+    let backup = &restore.offer.plan.backup;
+    let forecast = &restore.offer.forecast;
     let has_two_stores = config.backup.as_ref().is_some_and(|backup| backup.second.is_some());
     let mut view = PrivateServerView {
         store: has_two_stores.then(|| restore.offer.store.name.as_str().to_owned()),

@@ -164,7 +164,8 @@ pub(super) async fn to(
     leader: &str,
     candidate: &str,
 ) -> Result<u8, Failure> {
-    let (leader, candidate) = (leader.to_owned(), candidate.to_owned());
+    let leader = leader.to_owned();
+    let candidate = candidate.to_owned();
     let request = SwitchoverRequest { leader, candidate, ..Default::default() };
     let stream = client::reach(endpoints).await?.client.switchover(request).await?;
     follow(format, false, stream.into_inner()).await

@@ -56,11 +56,11 @@ pub(super) async fn run(global: &Global, args: &UiArgs) -> Result<u8, Failure> {
         Failure::Error(format!("cannot listen on port {port}: {why}; choose another with --port"))
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(refused)?;
-    let (address, key) =
-        (listener.local_addr().map_err(refused)?, format!("{:032x}", rand::random::<u128>()));
+    let address = listener.local_addr().map_err(refused)?;
+    let key = format!("{:032x}", rand::random::<u128>());
     let listen = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
-    let (mut terminate, mut interrupt) =
-        (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
     let view = UiView { url: format!("http://{address}/{key}/") };
     let text = || {
         format!(
@@ -90,7 +90,8 @@ async fn answer(State(server): State<Arc<Server>>, request: Request) -> Response
         return html(403, "Open the whole address that howdah ui has printed.\n".to_owned());
     };
     let error = |code, title, hint: &str| html(code, forms::error(&server.scope, title, hint));
-    let (epoch, is_post) = (serve::epoch(&parts.uri), parts.method == Method::POST);
+    let epoch = serve::epoch(&parts.uri);
+    let is_post = parts.method == Method::POST;
     let answered = match name {
         _ if is_post && is_cross_site(&parts.headers) => {
             Ok(error(403, "Refused", "A web page of another site has sent this request."))

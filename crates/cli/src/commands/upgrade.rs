@@ -64,7 +64,8 @@ impl UpgradeArgs {
 pub(super) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, Failure> {
     let client::Reached { mut client, status, .. } =
         client::reach(&client::endpoints(global)?).await?;
-    let ((action, question), format) = (args.action(), global.output);
+    let (action, question) = args.action();
+    let format = global.output;
     let request = UpgradeRequest {
         action: Some(action),
         dry_run: true,

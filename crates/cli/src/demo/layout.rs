@@ -128,9 +128,11 @@ impl Layout {
         let tls = dir.join("tls");
         issue(ca, Role::Member, &member.name, &tls)?;
         if Uid::effective().is_root() {
-            let (uid, gid) = (self.user.uid.as_raw(), self.user.gid.as_raw());
+            let uid = self.user.uid.as_raw();
+            let gid = self.user.gid.as_raw();
             let Paths { ca, cert, key } = Paths::in_dir(&tls);
-            let (config, log) = (member.config.clone(), member.log.clone());
+            let config = member.config.clone();
+            let log = member.log.clone();
             for path in [dir.clone(), config, log, tls, ca, cert, key] {
                 chown(&path, Some(uid), Some(gid)).map_err(Failure::io(path.display()))?;
             }

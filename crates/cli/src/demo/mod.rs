@@ -161,7 +161,8 @@ async fn first_start(
     layout: &Layout,
     members: &mut Members,
 ) -> Result<ClusterReport, Failure> {
-    let (endpoints, size) = (layout.endpoints(), layout.members.len());
+    let endpoints = layout.endpoints();
+    let size = layout.members.len();
     let began = Instant::now();
     let mut shown = String::new();
     while began.elapsed() < START_LIMIT {
@@ -198,7 +199,8 @@ fn print_connection_info(
     layout: &Layout,
     status: &ClusterReport,
 ) -> Result<(), Failure> {
-    let (endpoint, keys) = (layout.endpoints().addresses.join(","), layout.keys());
+    let endpoint = layout.endpoints().addresses.join(",");
+    let keys = layout.keys();
     let keys = keys.display();
     let page = layout
         .members

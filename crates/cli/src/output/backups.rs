@@ -117,8 +117,8 @@ impl From<BackupsResponse> for BackupsView {
 impl From<Backup> for BackupView {
     fn from(it: Backup) -> Self {
         let Backup { label, member, timeline, bytes, stored_bytes, current, .. } = it;
-        let (kind, drill_ms) =
-            (if it.full { "full" } else { "incremental" }, Some(it.drill_ms).filter(|ms| *ms > 0));
+        let kind = if it.full { "full" } else { "incremental" };
+        let drill_ms = Some(it.drill_ms).filter(|ms| *ms > 0);
         Self {
             label,
             kind,
@@ -137,10 +137,11 @@ impl From<Backup> for BackupView {
 impl From<BackupTask> for TaskView {
     fn from(it: BackupTask) -> Self {
         let BackupTask { id, what, member, done, text, .. } = it;
-        let (scheduled, began, ended) =
-            (second(it.scheduled_ms), time(it.began_ms), given(time(it.ended_ms)));
-        let (progress, remaining_ms) =
-            (given(it.progress), Some(it.remaining_ms).filter(|ms| *ms > 0));
+        let scheduled = second(it.scheduled_ms);
+        let began = time(it.began_ms);
+        let ended = given(time(it.ended_ms));
+        let progress = given(it.progress);
+        let remaining_ms = Some(it.remaining_ms).filter(|ms| *ms > 0);
         let progress_percent = progress.as_ref().map(|_| it.progress_percent);
         Self {
             id,

@@ -31,7 +31,10 @@ pub fn entries(history: &HistoryResponse) -> Vec<Entry<'_>> {
         drill: None,
     });
     let other = |kind: &str, (from, to): (&String, &String), epoch, at_ms, reason: &String| {
-        let (kind, from, to, reason) = (kind.to_owned(), from.clone(), to.clone(), reason.clone());
+        let kind = kind.to_owned();
+        let from = from.clone();
+        let to = to.clone();
+        let reason = reason.clone();
         Change { kind, from, to, epoch, at_ms, reason, ..Change::default() }
     };
     let alone =
@@ -126,7 +129,8 @@ impl From<&DrillResult> for DrillView {
 
 impl DrillView {
     pub fn text(&self) -> String {
-        let (mut text, never) = ("\n".to_owned(), || "no".to_owned());
+        let mut text = "\n".to_owned();
+        let never = || "no".to_owned();
         for (name, value) in [
             ("Drill", format!("{}, {}", self.kind, self.began)),
             (

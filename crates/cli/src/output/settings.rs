@@ -71,7 +71,8 @@ pub fn history(versions: &[ConfigVersion]) -> String {
     let paragraph = |version: &ConfigVersion| match version.version {
         1 => "version 1: the cluster was created with it\n".to_owned(),
         number => {
-            let (at, by) = (time(version.at_ms), plain(&version.by));
+            let at = time(version.at_ms);
+            let by = plain(&version.by);
             format!("version {number}: {at}, by {by}\n{}", differences(&version.changes))
         }
     };

@@ -304,7 +304,8 @@ fn footer(status: &ClusterReport) -> String {
     }
     for ScheduledOperation { kind, at, member, candidate } in &status.scheduled {
         let to = candidate.as_ref().map_or(String::new(), |name| format!(" to {name}"));
-        let (of, at) = (if *kind == ScheduledKind::Restart { "of" } else { "from" }, time(at.0));
+        let of = if *kind == ScheduledKind::Restart { "of" } else { "from" };
+        let at = time(at.0);
         push_line(&mut text, format_args!(" Scheduled {kind} {of} {member}{to}: {at}"));
     }
     if let Some(epoch) = status.open_election {

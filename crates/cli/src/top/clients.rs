@@ -28,8 +28,8 @@ pub(super) fn figure(figure: &ClientFigure) -> String {
     let bar = |value: &Option<u32>| {
         value.map_or(' ', |it| BARS[(it as usize * (BARS.len() - 1)).div_ceil(scale)])
     };
-    let (graph, width) =
-        (bars.iter().map(bar).collect::<String>(), HISTORY_POINTS / POINTS_PER_BAR);
+    let graph = bars.iter().map(bar).collect::<String>();
+    let width = HISTORY_POINTS / POINTS_PER_BAR;
     let value = figure.value.map_or("-".to_owned(), |value| value.to_string());
     plain(&format!("   {:<18} {value:>6}  {graph:>width$}  {}", figure.name, figure.detail))
 }

@@ -75,11 +75,9 @@ pub async fn run(global: &Global) -> Result<u8, Failure> {
     let (sender, latest) = watch::channel((first, Instant::now()));
     let handle = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
     // While a command runs, Ctrl-C must end only that command.
-    let (mut terminate, mut hangup, _interrupt) = (
-        handle(SignalKind::terminate())?,
-        handle(SignalKind::hangup())?,
-        handle(SignalKind::interrupt())?,
-    );
+    let mut terminate = handle(SignalKind::terminate())?;
+    let mut hangup = handle(SignalKind::hangup())?;
+    let _interrupt = handle(SignalKind::interrupt())?;
     tokio::select! {
         ended = interact(global, &members, &latest) => ended.map_err(Failure::io("cannot use the terminal"))?,
         () = follow(&members, sender) => {}
@@ -95,8 +93,8 @@ async fn interact(
     latest: &watch::Receiver<(Overview, Instant)>,
 ) -> std::io::Result<()> {
     let has_colors = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let (mut terminal, mut screen) =
-        (Terminal::open()?, Screen { has_colors, ..Screen::default() });
+    let mut terminal = Terminal::open()?;
+    let mut screen = Screen { has_colors, ..Screen::default() };
     let mut drawn: Option<Instant> = None;
     loop {
         if drawn.is_none_or(|at| at.elapsed() >= UPDATE_INTERVAL / 2) {

@@ -116,7 +116,8 @@ impl Screen {
             return frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), area);
         }
         let is_small = area.height < 12;
-        let (head, rows) = (self.head(area.width, is_small), self.overview.members.len() + 1);
+        let head = self.head(area.width, is_small);
+        let rows = self.overview.members.len() + 1;
         let height = |lines: usize| Constraint::Length(lines.try_into().unwrap_or(u16::MAX));
         let parts = [
             height(head.len()),
@@ -188,7 +189,8 @@ impl Screen {
                 it.load.connections.map(|usage| format!("{}/{}", usage.used, usage.limit));
             let disk = it.load.volume.map(|usage| format!("{} %", usage.percent()));
             let name = format!("{} {}", symbol(it.level), it.name);
-            let (clients, disk) = (clients.unwrap_or_default(), disk.unwrap_or_default());
+            let clients = clients.unwrap_or_default();
+            let disk = disk.unwrap_or_default();
             [&name, &it.host, &it.role, &it.state, &it.lag, &clients, &disk, &it.activity]
                 .map(|text| plain(text))
         };

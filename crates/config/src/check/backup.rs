@@ -44,7 +44,8 @@ impl Checker<'_> {
     }
 
     fn backup_store(&mut self, backup: &BackupConfig, version: (u32, u32), user: &User) {
-        let (config, key) = (self.config, &format!("{}.destination_path", backup.section()));
+        let config = self.config;
+        let key = &format!("{}.destination_path", backup.section());
         let has_dots = matches!(&backup.store, Store::S3 { bucket, .. } if bucket.contains('.'));
         if has_dots && !(backup.has_path_style && version >= DOTS_VERSION) {
             let what =

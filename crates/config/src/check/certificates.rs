@@ -63,7 +63,8 @@ impl Checker<'_> {
                 self.findings.push(with_remedy(config, "tls.ca_key", &why.to_string(), remedy));
             }
             // A renewal creates new files in the directories of the certificate and its key.
-            let (cert, key) = (&renewal.paths.cert, &renewal.paths.key);
+            let cert = &renewal.paths.cert;
+            let key = &renewal.paths.key;
             self.writable_parent("tls.ca_key", cert, user);
             if key.parent() != cert.parent() {
                 self.writable_parent("tls.ca_key", key, user);

@@ -102,7 +102,8 @@ impl Config {
 
     /// An error of `howdah config check`, without a position.
     pub(super) fn finding(&self, key: &str, what: String, remedy: String) -> Finding {
-        let (file, key) = (self.file.clone(), key.to_owned());
+        let file = self.file.clone();
+        let key = key.to_owned();
         Finding {
             file,
             place: Place::Whole,
@@ -298,7 +299,8 @@ impl Checker<'_> {
         if !versions::supported(major) {
             let what =
                 format!("{} contains PostgreSQL {major}, which is not supported", dir.display());
-            let (first, last) = (versions::OLDEST, versions::NEWEST);
+            let first = versions::OLDEST;
+            let last = versions::NEWEST;
             self.add(KEY, what, format!("install one of the versions {first} to {last}"));
             return None;
         }

@@ -153,7 +153,8 @@ impl<'a> Checker<'a> {
     }
 
     fn tls_files(&mut self, user: &User) {
-        let (config, all) = (self.config, self.effective());
+        let config = self.config;
+        let all = self.effective();
         let own = config.postgres_tls();
         if let Some(paths) = own {
             self.key_mode("tls.key", &paths.key, user);
@@ -173,7 +174,8 @@ impl<'a> Checker<'a> {
         // Howdah's certificates replace the first three files.
         let used = TLS_FILES.into_iter().skip(if own.is_some() { 3 } else { 0 });
         for (name, default) in used.filter(|_| is_on) {
-            let (key, file) = (self.key_of(name), all.get(name).copied().unwrap_or(default));
+            let key = self.key_of(name);
+            let file = all.get(name).copied().unwrap_or(default);
             let path = (!file.is_empty()).then(|| self.existing(&key, file));
             let Some(path) = path.flatten() else { continue };
             self.readable(&path, user);
@@ -191,7 +193,8 @@ impl<'a> Checker<'a> {
         let Ok(meta) = std::fs::metadata(path) else { return };
         let forbidden = if meta.uid() == 0 { 0o037 } else { 0o077 };
         if meta.mode() & forbidden != 0 || ![0, user.uid.as_raw()].contains(&meta.uid()) {
-            let (path, name) = (path.display(), &user.name);
+            let path = path.display();
+            let name = &user.name;
             let what = format!(
                 "PostgreSQL does not accept the owner or mode of {path} (uid {}, {:04o})",
                 meta.uid(),
@@ -203,7 +206,8 @@ impl<'a> Checker<'a> {
 
     /// Checks the lines for pg_hba.conf and pg_ident.conf that depend on the version or on other files.
     fn access_files(&mut self, major: u32) {
-        let (pg, bootstrap) = (&self.config.postgresql, &self.config.bootstrap);
+        let pg = &self.config.postgresql;
+        let bootstrap = &self.config.bootstrap;
         let hba = match (pg.pg_hba.is_empty(), bootstrap.has_dcs_hba) {
             (false, _) => ("postgresql.pg_hba", &pg.pg_hba),
             (true, true) => ("bootstrap.dcs.postgresql.pg_hba", &bootstrap.settings.pg_hba),
@@ -211,8 +215,8 @@ impl<'a> Checker<'a> {
         };
         for (key, lines) in [hba, ("postgresql.pg_ident", &pg.pg_ident)] {
             for needs in lines.iter().map(|line| hba::needs(line)) {
-                let (word, (first, last)) =
-                    (&needs.keyword, versions::with_hba_keyword(&needs.keyword).into_inner());
+                let word = &needs.keyword;
+                let (first, last) = versions::with_hba_keyword(&needs.keyword).into_inner();
                 let cause = if major < first {
                     format!("version {first} introduced it")
                 } else if major > last {

@@ -13,7 +13,8 @@ impl Config {
     /// Connects to each host of the source, unless this member has its data already. A host that does not answer is only a
     /// warning, because the file of a cluster that has been promoted can still name it.
     pub(crate) fn check_source(&self) -> Vec<Finding> {
-        let (pg, cluster) = (&self.postgresql, self.bootstrap.settings.standby_cluster.as_ref());
+        let pg = &self.postgresql;
+        let cluster = self.bootstrap.settings.standby_cluster.as_ref();
         let needs_data = !self.is_witness && install::data_major(&pg.data_dir).is_none();
         let (Some(cluster), Some(user), true) =
             (cluster, judge::server_user(&self.user), needs_data)

@@ -31,7 +31,8 @@ impl Config {
     }
 
     pub(crate) fn running_server(&self) -> Result<Option<Running>, String> {
-        let (pg, superuser) = (&self.postgresql, &self.postgresql.authentication.superuser);
+        let pg = &self.postgresql;
+        let superuser = &self.postgresql.authentication.superuser;
         let Some(os_user) = &judge::server_user(&self.user).filter(|_| !self.is_witness) else {
             return Ok(None);
         };
@@ -98,7 +99,8 @@ fn rules<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<String> {
 }
 
 fn access(config: &Config, running: &Running) -> Vec<Finding> {
-    let (pg, mut found) = (&config.postgresql, Vec::new());
+    let pg = &config.postgresql;
+    let mut found = Vec::new();
     let is_common = pg.pg_hba.is_empty() && config.bootstrap.has_dcs_hba;
     let hba = if is_common { &config.bootstrap.settings.pg_hba } else { &pg.pg_hba };
     for (list, parameter, configured) in
@@ -121,8 +123,8 @@ fn access(config: &Config, running: &Running) -> Vec<Finding> {
         changes.extend(
             (changes.is_empty() && old != new).then(|| "the order of the lines changes".to_owned()),
         );
-        let (key, remedy) =
-            (format!("postgresql.{list}"), "write the lines that the server has now");
+        let key = format!("postgresql.{list}");
+        let remedy = "write the lines that the server has now";
         found.extend(changes.iter().map(|what| config.warning(&key, what, remedy)));
     }
     let roles = &pg.authentication;
@@ -136,7 +138,8 @@ fn access(config: &Config, running: &Running) -> Vec<Finding> {
         found.push(config.warning("postgresql.pg_hba", &what, &remedy));
     }
     if config.postgres_tls().is_some() {
-        let (replication, rewind) = (&roles.replication.username, &roles.rewind.username);
+        let replication = &roles.replication.username;
+        let rewind = &roles.rewind.username;
         let what = format!(
             "over TLS, `{replication}` and `{rewind}` need a certificate from the cluster's CA"
         );
@@ -151,9 +154,11 @@ fn access(config: &Config, running: &Running) -> Vec<Finding> {
 
 fn slots(config: &Config, running: &Running) -> Vec<Finding> {
     const KEY: &str = "bootstrap.dcs.slots";
-    let (mut found, mut physical) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut physical = Vec::new();
     for slot in &running.slots {
-        let (name, defined) = (&slot.name, config.bootstrap.settings.slots.get(&slot.name));
+        let name = &slot.name;
+        let defined = config.bootstrap.settings.slots.get(&slot.name);
         let Some((database, plugin)) = slot.database.clone().zip(slot.plugin.clone()) else {
             physical.extend((defined != Some(&PermanentSlot::Physical)).then_some(name.as_str()));
             continue;
@@ -190,7 +195,8 @@ pub(crate) fn awaits_unused_slot(config: &Config, value: &str) -> bool {
 }
 
 fn awaited_slots(config: &Config, running: &Running) -> Vec<Finding> {
-    let (key, parameters) = (format!("postgresql.parameters.{AWAITED_SLOTS}"), config.parameters());
+    let key = format!("postgresql.parameters.{AWAITED_SLOTS}");
+    let parameters = config.parameters();
     let configured = parameters.get(AWAITED_SLOTS).map(String::as_str);
     let value = configured.or(running.value(AWAITED_SLOTS)).unwrap_or_default();
     let what = "names slots that the members no longer use, for which logical consumers would wait forever";

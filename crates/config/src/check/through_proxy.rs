@@ -21,7 +21,8 @@ const ALL: &str = "all";
 impl Config {
     /// The warning of `howdah config check`. With `resolves`, the member's name is looked up.
     pub fn check_proxy_access(&self, resolves: bool) -> Option<Warning> {
-        let (own, of_cluster) = (&self.postgresql.pg_hba, &self.bootstrap.settings.pg_hba);
+        let own = &self.postgresql.pg_hba;
+        let of_cluster = &self.bootstrap.settings.pg_hba;
         let lines = if own.is_empty() { of_cluster } else { own }.iter().map(String::as_str);
         let line = Diagnostic(self.line_that_proxy_widens(lines, resolves)?);
         let (what, remedy) = Problem::ProxyWidensAccess(line).texts();
@@ -182,11 +183,13 @@ impl Proxy<'_> {
 fn edges(Network { address, bits }: Network) -> [IpAddr; 2] {
     match address {
         IpAddr::V4(address) => {
-            let (all, hosts) = (address.to_bits(), u32::MAX.checked_shr(bits).unwrap_or(0));
+            let all = address.to_bits();
+            let hosts = u32::MAX.checked_shr(bits).unwrap_or(0);
             [all & !hosts, (all | hosts).wrapping_add(1)].map(|it| Ipv4Addr::from(it).into())
         }
         IpAddr::V6(address) => {
-            let (all, hosts) = (address.to_bits(), u128::MAX.checked_shr(bits).unwrap_or(0));
+            let all = address.to_bits();
+            let hosts = u128::MAX.checked_shr(bits).unwrap_or(0);
             [all & !hosts, (all | hosts).wrapping_add(1)].map(|it| Ipv6Addr::from(it).into())
         }
     }

@@ -68,8 +68,8 @@ pub fn edit(
     };
     check_limits(&wanted, current)?;
     restore_secrets(&mut wanted, current);
-    let (known, (mut settings, mut findings)) =
-        (read(&document(current), current, config).1, read(&wanted, current, config));
+    let known = read(&document(current), current, config).1;
+    let (mut settings, mut findings) = read(&wanted, current, config);
     // Another spelling is no change.
     for (name, value) in &mut settings.parameters {
         if let Some(old) = current
@@ -90,7 +90,8 @@ fn check_limits(wanted: &Json, current: &Settings) -> Result<(), Vec<Finding>> {
     let Some(Json::Object(parameters)) = wanted.pointer("/postgresql/parameters") else {
         return Ok(());
     };
-    let (report, key) = (Report::new(PathBuf::new(), BTreeMap::new()), "postgresql.parameters");
+    let report = Report::new(PathBuf::new(), BTreeMap::new());
+    let key = "postgresql.parameters";
     if parameters.len() > MAX_PARAMETERS.max(current.parameters.len()) {
         let what =
             format!("has {} parameters, but the limit is {MAX_PARAMETERS}", parameters.len());
@@ -137,7 +138,8 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
         );
     }
     if !settings.backup.is_empty() && config.is_some_and(|it| it.backup.is_none()) {
-        let (key, what) = (format!("{PREFIX}backup"), "has no effect without a store");
+        let key = format!("{PREFIX}backup");
+        let what = "has no effect without a store";
         report.warn(&Place::Whole, &key, what, "add the section `backup` to each member's file");
     }
     let (errors, warnings) = report.into_findings();
@@ -194,7 +196,8 @@ fn check_wal_level(settings: &Settings, current: &Settings, report: &Report) {
             &format!("remove the slot, too, with `--set slots.{name}=null`"),
         );
     } else if unsupported.is_some() {
-        let (key, what) = (format!("{PREFIX}slots"), "logical slots need `wal_level: logical`");
+        let key = format!("{PREFIX}slots");
+        let what = "logical slots need `wal_level: logical`";
         report.warn(&Place::Whole, &key, what, "set it, unless all members do");
     }
 }
@@ -301,7 +304,8 @@ fn json(node: &Node) -> Json {
 pub fn from_yaml(name: &Path, text: &str) -> Result<Json, ConfigError> {
     let file = SourceFile { path: name.to_owned(), text: text.to_owned(), mode: 0 };
     let mut root = file.parse()?;
-    let (report, mut duplicates) = (Report::new(name.to_owned(), BTreeMap::new()), Vec::new());
+    let report = Report::new(name.to_owned(), BTreeMap::new());
+    let mut duplicates = Vec::new();
     root.remove_duplicates("", &mut duplicates);
     for (key, place) in duplicates {
         report.error(&place, &key, "duplicate key", "remove one of them");

@@ -50,8 +50,8 @@ pub const INITIAL_HBA: [&str; 2] = ["local all all peer", "hostssl all all all s
 
 /// The values with which a member overrides the cluster's, in the same form.
 pub fn overrides(config: &Config, for_admin: bool) -> Value {
-    let (parameters, pg_hba) =
-        (config.postgresql.parameters.clone(), config.postgresql.pg_hba.clone());
+    let parameters = config.postgresql.parameters.clone();
+    let pg_hba = config.postgresql.pg_hba.clone();
     let mut settings = Settings { parameters, pg_hba, ..Settings::default() };
     if !for_admin {
         hide_private_parameters(&mut settings);
@@ -74,7 +74,8 @@ pub struct Change {
 }
 
 pub fn changes(old: &Settings, new: &Settings) -> Vec<Change> {
-    let (mut before, mut after) = (values(&shown(old)), values(&shown(new)));
+    let mut before = values(&shown(old));
+    let mut after = values(&shown(new));
     let change = |key: String| Change {
         old: before.remove(&key),
         new: after.remove(&key),

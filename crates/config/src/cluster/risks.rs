@@ -5,7 +5,9 @@ use super::Change;
 impl Change {
     /// What this change costs; `None` if it is harmless.
     pub fn risk(&self) -> Option<String> {
-        let (key, old, new) = (self.key.as_str(), self.old.as_deref(), self.new.as_deref());
+        let key = self.key.as_str();
+        let old = self.old.as_deref();
+        let new = self.new.as_deref();
         let number = |value: Option<&str>| value?.parse::<f64>().ok();
         let is_off = |value: Option<&str>| {
             value.is_some_and(|it| crate::schema::reader::boolean(it) == Some(false))

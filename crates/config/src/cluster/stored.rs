@@ -32,7 +32,8 @@ pub fn from_store(
     servers: usize,
 ) -> Result<FromStore, serde_json::Error> {
     let stored: Value = serde_json::from_str(text)?;
-    let (mut values, mut left_out) = (Vec::new(), Vec::new());
+    let mut values = Vec::new();
+    let mut left_out = Vec::new();
     for (key, value) in split("", &stored).into_iter().filter(|(key, _)| !is_set(config, key)) {
         match why_unfit(&key, &value, &stored, servers) {
             Some(why) => left_out.push((key, why.to_owned())),

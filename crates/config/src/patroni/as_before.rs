@@ -24,8 +24,8 @@ pub(super) fn remove_ignored(root: &mut Node, report: &Report) {
         .filter(|it| ONLY_CLUSTER_WIDE.contains(&it.key.to_ascii_lowercase().as_str()))
     {
         root.remove(&["postgresql", "parameters", &entry.key]);
-        let (key, what) =
-            (format!("postgresql.parameters.{}", entry.key), "must be the same on all members");
+        let key = format!("postgresql.parameters.{}", entry.key);
+        let what = "must be the same on all members";
         report.tolerated(
             &entry.place,
             &key,

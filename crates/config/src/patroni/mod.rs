@@ -36,7 +36,8 @@ pub fn import(sources: &Sources, partners: &[String]) -> Result<Imported, Config
     };
     let first = sources.complete_tree(None, &new_report())?;
     let data_dir = first.at(&["postgresql", "data_dir"]).and_then(Node::text).unwrap_or_default();
-    let (dynamic, mut report) = (sources.settings_of_patroni(data_dir.as_ref())?, new_report());
+    let dynamic = sources.settings_of_patroni(data_dir.as_ref())?;
+    let mut report = new_report();
     let dynamic = dynamic.map(crate::sources::Replacement::OfPatroni);
     let mut root = sources.complete_tree(dynamic.as_ref(), &report)?;
     raft::add(&mut root, partners);

@@ -23,10 +23,8 @@ fn position_of_own(own: Option<&str>, listed: &[String]) -> Option<usize> {
         return literal;
     }
     let lookup = |text: &str| resolve(text).unwrap_or_default();
-    let (own, listed) = (
-        own.map(lookup).unwrap_or_default(),
-        listed.iter().map(|it| lookup(it)).collect::<Vec<_>>(),
-    );
+    let own = own.map(lookup).unwrap_or_default();
+    let listed = listed.iter().map(|it| lookup(it)).collect::<Vec<_>>();
     let only = |is_it: &dyn Fn(&SocketAddr) -> bool| {
         let mut found = (0..listed.len()).filter(|nth| listed[*nth].iter().any(is_it));
         found.next().filter(|_| found.next().is_none())

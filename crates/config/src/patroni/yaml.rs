@@ -12,7 +12,8 @@ pub(super) fn write_section(
 ) {
     let indent = "  ".repeat(depth);
     for Entry { key, node, .. } in entries {
-        let (path, key) = (joined(section, key), scalar(key));
+        let path = joined(section, key);
+        let key = scalar(key);
         // Writing to a string cannot fail.
         let _ = match &node.value {
             Value::Null if !section.ends_with("slots") => continue,

@@ -49,7 +49,8 @@ fn lines(text: &str) -> Result<Parameters, SyntaxError> {
 }
 
 fn statements(text: &str) -> Result<Parameters, SyntaxError> {
-    let (mut all, mut rest) = (Parameters::new(), without_comments(text));
+    let mut all = Parameters::new();
+    let mut rest = without_comments(text);
     while !rest.is_empty() {
         let Some((change, after)) = statement(rest) else {
             let line = text[..text.len() - rest.len()].matches('\n').count() + 1;
@@ -109,7 +110,8 @@ fn conf_value(text: &str) -> Option<String> {
 
 /// The string at the beginning of the text, and the rest. `postgresql.conf` `has_escapes` with a backslash, and SQL has none.
 fn quoted(text: &str, has_escapes: bool) -> Option<(String, &str)> {
-    let (mut bytes, mut rest) = (Vec::new(), text.strip_prefix('\'')?.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = text.strip_prefix('\'')?.as_bytes();
     loop {
         let (byte, length) = match rest {
             [] => return None,

@@ -132,7 +132,8 @@ impl ConfigError {
         let place = format!(" at line {line}, column {column}");
         let message = explained(first.strip_suffix(place.as_str()).unwrap_or(first));
         // If the parser does not know the position, report the beginning of the file.
-        let (line, column) = (line.max(1), column.max(1));
+        let line = line.max(1);
+        let column = column.max(1);
         ConfigError::Syntax { file: file.to_owned(), line, column, message }
     }
 }

@@ -85,7 +85,8 @@ pub(crate) fn read(section: &Section<'_>) -> BTreeMap<String, String> {
 
 fn read_one(section: &Section<'_>, entry: &Entry) -> Option<(String, String)> {
     let name = entry.key.to_ascii_lowercase();
-    let (place, path) = (&entry.node.place, section.path(&entry.key));
+    let place = &entry.node.place;
+    let path = section.path(&entry.key);
     let report = section.report;
     let error = |what: String, remedy: &str| {
         report.error(place, &path, what, remedy);
@@ -157,7 +158,9 @@ fn checked_value(
     name: &str,
     value: String,
 ) -> Option<String> {
-    let (report, place, path) = (section.report, &entry.node.place, section.path(&entry.key));
+    let report = section.report;
+    let place = &entry.node.place;
+    let path = section.path(&entry.key);
     let row = newest_row(name);
     if row.is_none() && !name.contains('.') {
         report.has_unknown_parameter.set(true);
@@ -331,7 +334,8 @@ pub(crate) fn for_major(
                 }
             }
             None => {
-                let (first, last) = (rows[0].versions.0, rows[rows.len() - 1].versions.1);
+                let first = rows[0].versions.0;
+                let last = rows[rows.len() - 1].versions.1;
                 let what = if major < first {
                     format!("does not exist in PostgreSQL {major}; version {first} introduced it")
                 } else {

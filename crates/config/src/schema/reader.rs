@@ -55,7 +55,9 @@ impl<'a> Section<'a> {
 
     /// A subsection without keys.
     pub(crate) fn empty(&self, key: &str) -> Section<'a> {
-        let (report, path, place) = (self.report, self.path(key), self.place.clone());
+        let report = self.report;
+        let path = self.path(key);
+        let place = self.place.clone();
         Self { report, is_absent: true, path, place, entries: &[] }
     }
 

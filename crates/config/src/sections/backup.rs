@@ -136,7 +136,8 @@ fn read_store(
     own_calendar: Option<Calendar>,
 ) -> Option<BackupConfig> {
     let options = options::read(section);
-    let (written, endpoint) = (section.text("destination_path")?, endpoint(section));
+    let written = section.text("destination_path")?;
+    let endpoint = endpoint(section);
     let (store, path) = store::read(section, &written)?;
     let style: String = section.value("uri_style");
     let place = section.get::<String>("host").or(endpoint.as_ref().map(HostPort::to_string));

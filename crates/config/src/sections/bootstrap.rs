@@ -62,7 +62,8 @@ pub(super) fn read(
         section.error("database", "is not a valid name", "use 1 to 63 bytes");
     }
     let first_contents = FirstContents { database, scripts: section.get("init_dir") };
-    let (has_dcs, dcs_keys) = (section.has("dcs"), keys_set(&section.section("dcs"), &settings));
+    let has_dcs = section.has("dcs");
+    let dcs_keys = keys_set(&section.section("dcs"), &settings);
     BootstrapConfig { settings, initdb, first_contents, has_dcs_hba, has_dcs, dcs_keys }
 }
 
@@ -127,7 +128,8 @@ impl BootstrapConfig {
 
 pub(crate) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
     const SYNC_LAG: &str = "maximum_lag_on_syncnode";
-    let (postgresql, ttl) = (dcs.section("postgresql"), dcs.get("ttl").unwrap_or(profile.ttl()));
+    let postgresql = dcs.section("postgresql");
+    let ttl = dcs.get("ttl").unwrap_or(profile.ttl());
     dcs.resolved("ttl", units::written(ttl));
     // As in Patroni, -1 means that any lag is accepted.
     let limits_sync_lag = dcs.value::<String>(SYNC_LAG).trim() != "-1";

@@ -89,7 +89,8 @@ pub fn values(document: &Value) -> BTreeMap<String, String> {
             other => other.to_string(),
         }
     }
-    let (mut all, mut open) = (BTreeMap::new(), vec![(String::new(), document)]);
+    let mut all = BTreeMap::new();
+    let mut open = vec![(String::new(), document)];
     while let Some((path, value)) = open.pop() {
         match value.as_object() {
             Some(section) => open.extend(section.iter().map(|(key, it)| (joined(&path, key), it))),
@@ -101,7 +102,8 @@ pub fn values(document: &Value) -> BTreeMap<String, String> {
 
 /// The paths of all values that differ, or that only one of the documents has.
 pub(crate) fn differing_keys(one: &Value, other: &Value) -> Vec<String> {
-    let (one, mut other) = (values(one), values(other));
+    let one = values(one);
+    let mut other = values(other);
     let differs =
         |(key, value): (String, String)| (other.remove(&key) != Some(value)).then_some(key);
     let mut keys: Vec<String> = one.into_iter().filter_map(differs).collect();

@@ -86,7 +86,8 @@ fn replica_methods(listing: &Section<'_>, postgresql: &Section<'_>) -> Vec<Metho
         Some(Value::Map(entries)) => entries.iter().map(|entry| entry.key.clone()).collect(),
         _ => listing.list(KEY).into_iter().map(|(name, _)| name).collect(),
     };
-    let (mut methods, mut is_late) = (Vec::new(), false);
+    let mut methods = Vec::new();
+    let mut is_late = false;
     for name in names {
         if name == "basebackup" {
             is_late = true;
@@ -115,6 +116,7 @@ fn method(name: String, section: &Section<'_>, known: &[&str]) -> Option<Method>
         |Entry { key, node, .. }: &Entry| Some(format!("--{key}={}", section.single(key, node)?));
     let options =
         section.entries.iter().filter(|it| !is_known(&it.key)).filter_map(option).collect();
-    let (no_params, recovery) = (is_on(section, "no_params"), BTreeMap::new());
+    let no_params = is_on(section, "no_params");
+    let recovery = BTreeMap::new();
     Some(Method { name, script, options, no_params, recovery, keeps_recovery: false })
 }

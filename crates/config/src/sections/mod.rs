@@ -108,7 +108,8 @@ pub struct RaftConfig {
 /// Reads the whole configuration. The result must not be used if `report` contains errors.
 pub(super) fn read(file: &Path, root: &Node, report: &Report) -> Config {
     let top = Section::root(report, root);
-    let (scope, name) = (top.value("scope"), MemberName(top.value("name")));
+    let scope = top.value("scope");
+    let name = MemberName(top.value("name"));
     let is_fast = top.value::<String>("profile") == "fast";
     let profile = if is_fast { Profile::Fast } else { Profile::Default };
     let raft = raft(&top);
@@ -191,7 +192,8 @@ fn check_directories(top: &Section<'_>, raft: &Path, data: &Path) {
     }
     let what = "this directory and postgresql.data_dir must not contain each other";
     let remedy = "use separate directories, because a copy replaces the whole data directory";
-    let (place, key) = (top.place("raft"), "raft.data_dir");
+    let place = top.place("raft");
+    let key = "raft.data_dir";
     match paths::nested(raft, data) {
         true => top.report.error(&place, key, what, remedy),
         false => top.report.fail_check(&place, key, what, remedy),

@@ -54,8 +54,8 @@ fn parse_url(url: &str) -> Option<(bool, HostPort, String)> {
 
 pub(super) fn read_webhook(top: &Section<'_>) -> Option<Webhook> {
     let section = top.section("notifications");
-    let (authorization, ca) =
-        (password::in_file(&section, "authorization_file"), section.get::<PathBuf>("ca"));
+    let authorization = password::in_file(&section, "authorization_file");
+    let ca = section.get::<PathBuf>("ca");
     let format = match section.value::<String>("format").as_str() {
         "slack" => WebhookFormat::Slack,
         "discord" => WebhookFormat::Discord,

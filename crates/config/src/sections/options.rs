@@ -40,7 +40,8 @@ fn read(
     program: &str,
     is_passed: impl Fn(&str) -> bool,
 ) -> Arguments {
-    let (report, path) = (section.report, section.path(key));
+    let report = section.report;
+    let path = section.path(key);
     let (mut arguments, mut wal_dir) = Arguments::default();
     for (place, name, value) in options(section, key) {
         let name = name.trim_start_matches('-');

@@ -20,7 +20,8 @@ pub struct PgbouncerConfig {
 }
 
 pub(crate) fn read(top: &Section<'_>) -> PgbouncerConfig {
-    let (section, mut addresses) = (top.section("pgbouncer"), Vec::new());
+    let section = top.section("pgbouncer");
+    let mut addresses = Vec::new();
     for (address, place) in section.list("addresses") {
         match parse_address(&address) {
             Some((directory, _)) if directory.starts_with('/') => {}

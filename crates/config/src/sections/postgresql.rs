@@ -82,7 +82,8 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
     let section = top.section("postgresql");
     let data_dir: PathBuf = section.value("data_dir");
     let (listen_hosts, port) = parse_listen_address(&section);
-    let (programs, major) = (Search::of(section.get("bin_dir")), data_major(&data_dir));
+    let programs = Search::of(section.get("bin_dir"));
+    let major = data_major(&data_dir);
     let installed = || search(major).or_else(|_| search(None)).ok();
     let bin_dir =
         programs.configured_dir(major).or_else(installed).unwrap_or_else(|| {
@@ -124,7 +125,8 @@ fn of_witness(section: &Section<'_>, raft: &RaftConfig) -> PostgresqlConfig {
 
 /// Checks the rules that concern several keys.
 pub(super) fn check(section: &Section<'_>, config: &Config) {
-    let (pg, cluster) = (&config.postgresql, &config.bootstrap.settings);
+    let pg = &config.postgresql;
+    let cluster = &config.bootstrap.settings;
     let length = pg.data_dir.as_os_str().len();
     let limit = max_socket_dir(pg.port) - SideFile::Sockets.suffix().len();
     if length > limit {
@@ -166,7 +168,8 @@ pub(super) fn check(section: &Section<'_>, config: &Config) {
 
 /// Warns where the same file has another effect than in Patroni.
 fn check_for_patroni(section: &Section<'_>, config: &Config) {
-    let (own, common) = (&config.postgresql.parameters, &config.bootstrap.settings.parameters);
+    let own = &config.postgresql.parameters;
+    let common = &config.bootstrap.settings.parameters;
     for name in
         keys::patroni::ONLY_CLUSTER_WIDE.into_iter().filter(|it| !STANDBY_LIMITS.contains(it))
     {
@@ -264,7 +267,8 @@ fn authentication(section: &Section<'_>) -> Authentication {
             section.error("authentication", what, "use a separate role");
         }
     }
-    let (replication, rewind) = (&roles.replication, &roles.rewind);
+    let replication = &roles.replication;
+    let rewind = &roles.rewind;
     if replication.username == rewind.username && replication.password != rewind.password {
         let what = format!(
             "replication and rewind use the role `{}` with different passwords",

@@ -39,8 +39,9 @@ impl ProxyConfig {
     /// Returns the options for the crate `howdah-proxy`.
     pub fn options(&self) -> Options {
         let cores = || std::thread::available_parallelism().map_or(1, |cores| cores.get().min(4));
-        let (listen, limits, allowlist) =
-            (self.listen.clone(), self.limits, self.allowlist.clone());
+        let listen = self.listen.clone();
+        let limits = self.limits;
+        let allowlist = self.allowlist.clone();
         Options { listen, limits, allowlist, threads: self.threads.unwrap_or_else(cores) }
     }
 }
@@ -85,7 +86,8 @@ pub(crate) fn read(top: &Section<'_>) -> ProxyConfig {
 
 fn allowlist(section: &Section<'_>) -> Vec<Network> {
     const KEY: &str = "allowlist";
-    let (entries, mut networks) = (section.list(KEY), Vec::new());
+    let entries = section.list(KEY);
+    let mut networks = Vec::new();
     for (text, place) in &entries {
         match Network::parse(text) {
             Some(network) => networks.push(network),

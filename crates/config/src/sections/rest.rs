@@ -76,7 +76,8 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, has_certificate: bool) 
         let host = host_port(&raft.self_addr).unwrap_or_default().host;
         connect_address = HostPort { host, port: listen.port() }.to_string();
     }
-    let (tls, certificates) = (section.value("tls"), certificates(&section));
+    let tls = section.value("tls");
+    let certificates = certificates(&section);
     if tls && !has_certificate && certificates.is_none() {
         let remedy = "configure the member's certificate in `tls`";
         section.error("tls", "requires a certificate", remedy);
@@ -107,7 +108,8 @@ pub(crate) fn listen(section: &Section<'_>, default: SocketAddr) -> (SocketAddr,
     if let Some(at) =
         host_port(&text).and_then(|at| Some(SocketAddr::new(short_ipv4(&at.host)?, at.port)))
     {
-        let (key, what) = (section.path("listen"), format!("invalid listen address `{text}`"));
+        let key = section.path("listen");
+        let what = format!("invalid listen address `{text}`");
         let result = format!("{} is used", section.report.corrected(&key, at.to_string()));
         section.report.tolerated(&section.place("listen"), &key, (&what, &result), "write IP:PORT");
         return (section.resolved("listen", at), None);

@@ -41,7 +41,8 @@ pub(super) fn read(dcs: &Section<'_>) -> Option<StandbyCluster> {
 
 /// As in libpq, there is one port for all hosts, or one for each.
 fn hosts(section: &Section<'_>) -> Vec<SourceHost> {
-    let (hosts, ports) = (section.list("host"), section.list("port"));
+    let hosts = section.list("host");
+    let ports = section.list("port");
     let ports: Vec<Option<u16>> =
         ports.iter().map(|(text, _)| text.parse().ok().filter(|it| *it > 0)).collect();
     if ports.contains(&None) || ports.len() > 1 && ports.len() != hosts.len() {

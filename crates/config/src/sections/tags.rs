@@ -99,7 +99,8 @@ fn exclusion(section: &Section<'_>, tag: &str, priority: &str, is_zero: bool) ->
 fn all_tags(section: &Section<'_>) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for entry in section.entries {
-        let (key, path) = (entry.key.as_str(), section.path(&entry.key));
+        let key = entry.key.as_str();
+        let path = section.path(&entry.key);
         if let Some(known) = nearest(key, &KNOWN_TAGS).filter(|known| *known != key)
             && boolean(&entry.node.text().unwrap_or_default()).is_some()
         {

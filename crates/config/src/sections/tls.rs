@@ -12,7 +12,8 @@ use crate::schema::value::Place;
 /// Returns the paths of the certificates, and of the CA's key if this member renews its certificate. With `raft.password`,
 /// Howdah creates them beside the data directory.
 pub(crate) fn read(top: &Section<'_>, data_dir: &Path) -> (Option<Paths>, Option<PathBuf>) {
-    let (section, raft) = (top.section("tls"), top.section("raft"));
+    let section = top.section("tls");
+    let raft = top.section("raft");
     match (names_files(top), raft.has("password") || raft.has("password_file")) {
         (false, true) => return derived(&section, data_dir),
         (false, false) if !top.value::<bool>("insecure") => {
@@ -86,7 +87,8 @@ fn is_exposed(file: &Path) -> bool {
 
 fn derived(section: &Section<'_>, data_dir: &Path) -> (Option<Paths>, Option<PathBuf>) {
     let dir = howdah_pgdata::data::SideFile::Certificates.path(data_dir);
-    let (paths, ca_key) = (Paths::in_dir(&dir), dir.join(howdah_pki::ca::CA_KEY));
+    let paths = Paths::in_dir(&dir);
+    let ca_key = dir.join(howdah_pki::ca::CA_KEY);
     for (key, path) in
         [("ca", &paths.ca), ("cert", &paths.cert), ("key", &paths.key), ("ca_key", &ca_key)]
     {

@@ -24,7 +24,8 @@ pub(super) fn read(top: &Section<'_>, raft: &RaftConfig, pg: &PostgresqlConfig) 
         let remedy = "write the network interface for the address, for example eth0";
         section.error("interface", "is not a valid interface name", remedy);
     }
-    let ((address, prefix), interface) = (address??, interface?);
+    let (address, prefix) = address??;
+    let interface = interface?;
     section.resolved("address", format!("{address}/{prefix}"));
     // Members connect to each other at their own addresses, which must not move.
     let own = [raft.self_addr.as_str(), &pg.connect_address.to_string()]

@@ -154,10 +154,8 @@ impl Image<'_> {
         let user = self.variable_or_file("POSTGRES_USER");
         self.take("bootstrap.database", self.variable_or_file("POSTGRES_DB").or(user.clone()));
         self.take(USER, user);
-        let (args, wal_dir) = (
-            self.variable_or_file("POSTGRES_INITDB_ARGS"),
-            self.variable("POSTGRES_INITDB_WALDIR"),
-        );
+        let args = self.variable_or_file("POSTGRES_INITDB_ARGS");
+        let wal_dir = self.variable("POSTGRES_INITDB_WALDIR");
         let Some((_, place)) = args.as_ref().or(wal_dir.as_ref()) else { return };
         let text = args.as_ref().map_or("", |(text, _)| text);
         match initdb_args::options(text, wal_dir.as_ref().map(|(dir, _)| dir.as_str()), place) {

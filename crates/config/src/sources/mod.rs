@@ -149,8 +149,8 @@ impl Sources {
         replacement: Option<&Replacement>,
         report: &Report,
     ) -> Result<Node, ConfigError> {
-        let (mut root, mut duplicates) =
-            (Node { place: Place::Whole, value: Value::Null }, Vec::new());
+        let mut root = Node { place: Place::Whole, value: Value::Null };
+        let mut duplicates = Vec::new();
         for file in &self.files {
             let mut node = file.parse()?;
             node.remove_duplicates("", &mut duplicates);

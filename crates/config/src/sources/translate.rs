@@ -152,7 +152,8 @@ impl Tree<'_> {
 
     /// In Patroni, a member's own value takes precedence.
     fn make_cluster_wide(&mut self, key: &str) {
-        let (own, common) = (format!("postgresql.{key}"), format!("{CLUSTER}.{key}"));
+        let own = format!("postgresql.{key}");
+        let common = format!("{CLUSTER}.{key}");
         let Some(node) = self.remove(&own) else { return };
         let value = |node: &Node| boolean(&node.text()?);
         if self.get(&common).is_none_or(|other| value(other) != value(&node)) {

@@ -107,7 +107,8 @@ impl NodeContext {
     }
 
     pub fn standing(&self) -> Standing {
-        let (state, group) = (self.state(), self.own_group());
+        let state = self.state();
+        let group = self.own_group();
         let remembered = || self.memory.as_ref().map(|it| it.members.clone()).unwrap_or_default();
         Standing {
             members: if group.is_some() { state.addresses() } else { remembered() },
@@ -148,7 +149,8 @@ impl NodeContext {
 
     /// A node that has joined a group, but has applied nothing yet, loses nothing if it joins another one.
     fn newer_group(&self, greeting: &Greeting) -> Option<Succession> {
-        let (theirs, identity) = (greeting.newest.clone()?, self.identity());
+        let theirs = greeting.newest.clone()?;
+        let identity = self.identity();
         let is_newer =
             self.succession().map_or(theirs.at != WallTime(0), |own| theirs.supersedes(&own));
         let is_in_other = ![0, theirs.group.0].contains(&identity.cluster_id) && !identity.founding;
@@ -163,7 +165,8 @@ impl NodeContext {
         }
         tracing::error!(other = %rival.member, "another Raft group of this cluster has accepted writes, too; this side stops");
         // A task of its own, so that the node ends even if the caller is canceled.
-        let (store, fatal) = (self.store().clone(), self.fatal_sender());
+        let store = self.store().clone();
+        let fatal = self.fatal_sender();
         let identity = Identity { rival: Some(rival), ..identity };
         let saving = tokio::spawn(async move {
             let why = match store.save_identity(&identity).await {
@@ -188,7 +191,8 @@ impl NodeContext {
 
     /// The last node of this machine that the cluster has recorded.
     pub fn recorded_node(&self) -> Option<NodeId> {
-        let (state, me) = (self.state(), NodeId(self.me));
+        let state = self.state();
+        let me = NodeId(self.me);
         let is_recorded = state.any_member(&self.options.member).is_some_and(|it| it.node_id == me);
         let remembered = self.memory.as_ref().map(|it| it.node);
         // If the Raft directory is an older copy, its state does not know the machine's last node.

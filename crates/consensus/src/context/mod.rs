@@ -215,7 +215,8 @@ impl NodeContext {
         let partners = &self.options.partner_addrs;
         let answers =
             futures::future::join_all(partners.iter().map(|address| self.hello(address))).await;
-        let (group, recorded) = (self.cluster_id(), lock(&self.addresses).clone());
+        let group = self.cluster_id();
+        let recorded = lock(&self.addresses).clone();
         let found = partners.iter().zip(answers).filter_map(|(address, answer)| {
             let node = answer.filter(|answer| answer.cluster_id == group)?.node_id;
             Some((node, (recorded.get(&node)?.clone(), address.clone())))

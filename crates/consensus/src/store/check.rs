@@ -139,7 +139,8 @@ pub fn current(contents: &Contents, mark: &HighWaterMark) -> Result<Checked, Rej
     let identity = identity(contents, mark.node_id)?;
     let progress: Progress = record(contents, PROGRESS)?.unwrap_or_default();
     if progress.transaction < mark.transaction {
-        let (acknowledged, found) = (mark.transaction, progress.transaction);
+        let acknowledged = mark.transaction;
+        let found = progress.transaction;
         return Err(Rejection::tail_missing("transaction", Some(acknowledged), Some(found)));
     }
     let last = log(&contents.log, progress.purged, None)?;

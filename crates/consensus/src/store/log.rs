@@ -117,7 +117,8 @@ impl RaftLogReader<Types> for LogReader {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<Entry>> {
-        let (from, to) = (range.start_bound().cloned(), range.end_bound().cloned());
+        let from = range.start_bound().cloned();
+        let to = range.end_bound().cloned();
         let records = self.shared.read(from, to)?;
         let entries = records.iter().map(|(index, record)| decode_entry(*index, record));
         entries.collect::<Result<_, _>>().map_err(io::Error::other)

@@ -78,7 +78,8 @@ fn decode(state: &[u8]) -> Result<ClusterState, StateError> {
         return Err(StateError::Newer(level));
     }
     serde_json::from_slice(state).map_err(|error| {
-        let (what, column) = (error.classify(), error.column());
+        let what = error.classify();
+        let column = error.column();
         StateError::Invalid { what, column }
     })
 }

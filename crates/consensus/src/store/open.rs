@@ -169,7 +169,8 @@ impl<F: Files> Opening<'_, F> {
     /// Creates the store if there is none, or if it is to be replaced. Returns the names of its files.
     fn prepare(&self, scope: &str, member: &str) -> Result<Vec<String>, OpenError> {
         let successor = Successor::take(self.dir, &self.file_names()?);
-        let (successor, names) = (successor.map_err(|error| self.io(error))?, self.file_names()?);
+        let successor = successor.map_err(|error| self.io(error))?;
+        let names = self.file_names()?;
         if names.iter().any(|name| name == "refused") {
             let why = fs::read_to_string(self.dir.join("refused")).unwrap_or_default();
             return Err(self.corrupt(format!("it was rejected at an earlier start ({why})")));
@@ -414,7 +415,8 @@ pub(super) fn open_with(
     let names = opening.prepare(scope, member)?;
     sync_tree(dir).map_err(|error| opening.io(error))?;
     let parts = opening.check(&names).map_err(|error| opening.refuse_permanently(error))?;
-    let (found, dir) = (&parts.checked.identity, dir.to_owned());
+    let found = &parts.checked.identity;
+    let dir = dir.to_owned();
     if found.scope != scope {
         return Err(OpenError::ForeignScope {
             dir,

@@ -105,7 +105,8 @@ impl File {
         let result = change(state.files.get_mut(&self.name).unwrap());
         state.changes += 1;
         if state.cut_at.take_if(|at| *at <= state.changes).is_some() {
-            let (files, rng) = (state.files.iter(), &mut state.rng);
+            let files = state.files.iter();
+            let rng = &mut state.rng;
             let after = files.map(|(name, file)| (name.clone(), file.after_power_cut(rng)));
             state.cut = Some(after.collect());
         }
@@ -191,7 +192,8 @@ struct Workload {
 
 impl Workload {
     fn new(seed: u64) -> Self {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::new(BTreeMap::new(), seed));
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Disk::new(BTreeMap::new(), seed);
         let opened = open_with(&disk, dir.path(), "demo", "n1").unwrap();
         if seed % 4 != 1 {
             opened.handle.use_recent_file();
@@ -206,7 +208,8 @@ impl Workload {
 
     /// Appends entries, as a follower does that catches up: it does not wait for each message.
     async fn append(&mut self, messages: u64, per_message: u64) {
-        let (first, term) = (self.next_index(), self.state.vote);
+        let first = self.next_index();
+        let term = self.state.vote;
         let mut flushed = Vec::new();
         for message in 0..messages {
             let from = first + message * per_message;
@@ -231,7 +234,8 @@ impl Workload {
     async fn truncate(&mut self) {
         let removed = self.rng.random_range(1..4);
         let Some((last, term)) = self.state.log.iter().rev().nth(removed) else { return };
-        let (last, term) = (*last, *term);
+        let last = *last;
+        let term = *term;
         self.opened.log.truncate_after(Some(id(term, last))).await.unwrap();
         self.state.log.retain(|index, _| *index <= last);
     }
@@ -325,7 +329,8 @@ async fn check(
 async fn acknowledged_data_survives_a_power_failure_at_any_moment() {
     let wanted = std::env::var("HOWDAH_TEST_POWER_CUTS").ok();
     let wanted = wanted.map_or(CUTS, |text| text.parse().unwrap());
-    let (mut cuts, mut seed) = (BTreeMap::new(), 0);
+    let mut cuts = BTreeMap::new();
+    let mut seed = 0;
     while cuts.values().sum::<usize>() < wanted {
         let mut workload = Workload::new(seed);
         for _ in 0..100 {

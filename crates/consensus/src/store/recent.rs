@@ -83,7 +83,9 @@ impl RecentFile {
     }
 
     fn read_after(&self, stored: u64) -> io::Result<Vec<Transaction>> {
-        let (len, mut page, mut found) = (self.file.len()?, [0; PAGE], Vec::new());
+        let len = self.file.len()?;
+        let mut page = [0; PAGE];
+        let mut found = Vec::new();
         for number in (1..=PAGES).map_while(|count| stored.checked_add(count)) {
             if offset(number) + PAGE as u64 > len {
                 break;

@@ -88,7 +88,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
     if !header.starts_with(MAGIC) {
         return Err(SnapshotError::Damaged("it is not a snapshot"));
     }
-    let (mut u32_bytes, mut u64_bytes) = ([0; 4], [0; 8]);
+    let mut u32_bytes = [0; 4];
+    let mut u64_bytes = [0; 8];
     u32_bytes.copy_from_slice(&header[8..12]);
     let format = u32::from_le_bytes(u32_bytes);
     if !(FORMAT_SENTENCES..=FORMAT).contains(&format) {

@@ -103,7 +103,8 @@ impl Successor {
     /// Completes the new store. A new group starts from a snapshot, never from an edited log.
     pub(super) fn complete(self, dir: &Path, identity: &Identity) -> io::Result<()> {
         if let Start::Found { state, index, address } = self.start {
-            let (me, peer) = (identity.node_id, Peer { member: identity.member.clone(), address });
+            let me = identity.node_id;
+            let peer = Peer { member: identity.member.clone(), address };
             let alone = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, peer)]));
             let last_log_id = Some(LogId { leader_id: LeaderId { term: 0, node_id: 0 }, index });
             let last_membership =

@@ -272,7 +272,9 @@ impl ClusterState {
             record.support = None;
         }
         (self.election, self.transfer) = (None, None);
-        let (candidate, allow_data_loss, holder_is_stopped) = (None, true, true);
+        let candidate = None;
+        let allow_data_loss = true;
+        let holder_is_stopped = true;
         self.failover =
             Some(FailoverRequest { epoch, candidate, allow_data_loss, holder_is_stopped });
     }

@@ -86,7 +86,8 @@ impl ClusterState {
     /// The only site whose members vote; `None` unless there are exactly two (rule T1). Two servers that are alone at their site
     /// need the vote of a witness, so it is also `None` if the other site has only witnesses.
     pub fn voting_site(&self) -> Option<&str> {
-        let (active, sites) = (self.active_site()?, self.members_by_site());
+        let active = self.active_site()?;
+        let sites = self.members_by_site();
         let needs_witness = self.feature_level >= V0_5_0
             && self.members.len() == 2
             && sites.get(active).is_some_and(|there| there.iter().copied().eq(self.members.keys()));
@@ -189,8 +190,8 @@ impl ClusterState {
             self.sites = Some(Sites { active, next: None });
         }
         let Some(record) = self.held().filter(|record| !record.evicted) else { return };
-        let (holder, site) =
-            (record.holder.clone(), self.site_of(&record.holder).map(str::to_owned));
+        let holder = record.holder.clone();
+        let site = self.site_of(&record.holder).map(str::to_owned);
         let is_open = self.timelines.recorded_by(record.epoch).is_some() && !self.barrier_pending();
         if !is_open && safety_rules().site_moves_last {
             return self.permit_site_of(&holder);

@@ -258,7 +258,8 @@ impl ClusterState {
     ) {
         let epoch = self.epoch();
         if self.feature_level < TYPED_FACTS {
-            let (kind, text) = (detail.kind(), format1::event(&detail, member, epoch));
+            let kind = detail.kind();
+            let text = format1::event(&detail, member, epoch);
             detail = EventDetail::Format1 { kind, text };
         }
         self.events.push_back(Event { index, at, epoch, member: member.clone(), detail });

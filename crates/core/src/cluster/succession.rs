@@ -123,7 +123,8 @@ pub struct Own<'a> {
 
 impl ClusterState {
     pub fn succession(&self) -> Succession {
-        let (group, recovery) = (self.cluster_id, self.recovery.as_ref());
+        let group = self.cluster_id;
+        let recovery = self.recovery.as_ref();
         Succession {
             first: recovery.map_or(group, |it| it.first),
             at: recovery.map_or(WallTime(0), |it| it.at),
@@ -157,7 +158,8 @@ impl ClusterState {
         if let Some(successor) = successor {
             return Some(self.meet_successor(own, successor, greeting));
         }
-        let (theirs, standing) = (theirs?, &greeting.standing);
+        let theirs = theirs?;
+        let standing = &greeting.standing;
         let has_dismissed_us = standing.rejects == Some(ours.group);
         let rival = Rival { has_dismissed_us, ..rival(theirs, &greeting.member, greeting) };
         let is_usurper =

@@ -249,7 +249,8 @@ impl ClusterState {
         attempt: &Attempt,
         counts: impl Fn(&MemberName) -> bool,
     ) -> bool {
-        let (leader, keeper) = (self.held().map(|it| &it.holder), attempt.plan.keeper.as_ref());
+        let leader = self.held().map(|it| &it.holder);
+        let keeper = attempt.plan.keeper.as_ref();
         leader.into_iter().chain(keeper).all(|name| self.members.contains_key(name) && counts(name))
             && self
                 .linking_standbys(keeper)

@@ -123,7 +123,8 @@ impl<'a> Group<'a> {
         let responding = wanted.iter().filter(|node| node.responds());
         let keeps_majority = responding.clone().count() * 2 > wanted.len();
         let is_possible = keeps_majority || !wanted.is_empty() && !safety_rules().voters_respond;
-        let (before, after) = (ids(self.voters()), ids(wanted.iter().copied()));
+        let before = ids(self.voters());
+        let after = ids(wanted.iter().copied());
         if before == after || !is_possible {
             return None;
         }
@@ -168,7 +169,8 @@ impl<'a> Group<'a> {
             candidates.truncate(MAX_VOTERS);
             return candidates;
         }
-        let (size, mut chosen) = (self.size(&candidates), Vec::new());
+        let size = self.size(&candidates);
+        let mut chosen = Vec::new();
         let per_site = if self.can_spread(&candidates, size) { size / 2 } else { size };
         while chosen.len() < size {
             // Even the silence of a whole site gives no other site a majority (rule T1).
@@ -259,7 +261,8 @@ impl<'a> Group<'a> {
     }
 
     fn command(&self) -> Option<Step> {
-        let (state, at) = (self.state, WallTime::default());
+        let state = self.state;
+        let at = WallTime::default();
         let voters: BTreeSet<MemberName> = self.voters().map(|node| node.member.clone()).collect();
         if state.feature_level >= V0_3_0 && voters != state.membership.voters {
             return Some(Step::Propose(Box::new(RecordVoters { voters, at }.into())));

@@ -211,7 +211,8 @@ impl ClusterView<'_> {
     }
 
     fn failover_drill_checks(&self, allow_data_loss: bool) -> Vec<Check> {
-        let (state, candidates) = (self.state, self.failover_candidates());
+        let state = self.state;
+        let candidates = self.failover_candidates();
         let pending =
             state.switchover.as_ref().map(|_| OperationError::NotHealthy(Unhealthy::LeaderChanges));
         let no_candidate = candidates.is_empty().then_some(OperationError::NoCandidate);
@@ -324,8 +325,8 @@ impl ClusterView<'_> {
     fn discarded_work(&self) -> Vec<Check> {
         let rebuilds = self.state.members.keys().filter_map(|member| {
             let status = self.recent_status(member)?;
-            let (percent, is_rewind) =
-                (status.progress.as_ref()?.percent, status.state == MemberState::Rewinding);
+            let percent = status.progress.as_ref()?.percent;
+            let is_rewind = status.state == MemberState::Rewinding;
             Some(Found::Rebuild { member: member.clone(), is_rewind, percent })
         });
         let backup = self
@@ -352,7 +353,8 @@ impl ClusterView<'_> {
 
     /// How much of the known WAL the best candidate lacks. WAL that is not part of the cluster's history does not count.
     pub(super) fn known_loss(&self, candidates: &[MemberName]) -> Option<PossibleLoss> {
-        let (state, timelines) = (self.state, &self.state.timelines);
+        let state = self.state;
+        let timelines = &self.state.timelines;
         let shared = |name: &MemberName| {
             let ballot = state.election.as_ref().and_then(|open| open.ballots.get(name));
             let (end, history) = match ballot {
@@ -392,7 +394,8 @@ impl ClusterView<'_> {
         let donor = fetched
             .filter(|(end, _)| *end > reached)
             .map(|(end, name)| (name.clone(), end.lsn.bytes_since(reached.lsn)));
-        let (candidate, bytes) = (candidate.clone(), written.bytes_since(reached.lsn));
+        let candidate = candidate.clone();
+        let bytes = written.bytes_since(reached.lsn);
         let archived =
             state.archived_anywhere().filter(|_| state.feature_level >= crate::level::V0_6_0);
         let archived_bytes = archived.map_or(0, |next| next.lsn.bytes_since(reached.lsn));

@@ -46,11 +46,13 @@ impl ClusterView<'_> {
         changes: &Changes,
         backup_host: Option<&MemberName>,
     ) -> Vec<Check> {
-        let (state, removed) = (self.state, &changes.removed);
+        let state = self.state;
+        let removed = &changes.removed;
         if removed.is_empty() {
             return Vec::new();
         }
-        let (after, mut checks) = (self.state_after(changes), Vec::new());
+        let after = self.state_after(changes);
+        let mut checks = Vec::new();
         let server = removed.iter().rfind(|name| state.members.contains_key(name));
         let last = server.filter(|name| after.is_last_server(name)).cloned();
         checks.extend(last.is_none().then(|| self.majority_remains(&after, changes)));
@@ -117,7 +119,8 @@ impl ClusterView<'_> {
 
     /// The cluster needs a leader. If the leader is removed, it must be able to hand over.
     fn leader_checks(&self, after: &ClusterState, changes: &Changes) -> Vec<Check> {
-        let (leader, has_data) = (self.leader(), self.state.system_identifier().is_some());
+        let leader = self.leader();
+        let has_data = self.state.system_identifier().is_some();
         let no_leader = (leader.is_none() && has_data).then_some(OperationError::NoLeader);
         let found = Found::Members(leader.into_iter().cloned().collect());
         let mut checks = vec![check(Precondition::HasLeader, found, no_leader)];
@@ -146,8 +149,8 @@ impl ClusterView<'_> {
         let others =
             staying.filter(|name| changes.added.contains(*name) || self.may_acknowledge(name));
         // One of them is the leader.
-        let (standbys, needed) =
-            (others.count().saturating_sub(1), after.settings.sync_policy().count);
+        let standbys = others.count().saturating_sub(1);
+        let needed = after.settings.sync_policy().count;
         let refusal = (standbys < needed).then_some(MembershipRefusal::TooFewStandbys { needed });
         let found = Found::State(format!("{standbys}, and commits wait for {needed}"));
         Some(unless(Precondition::StandbysRemain, found, refusal))

@@ -49,7 +49,8 @@ impl ClusterView<'_> {
     }
 
     fn why_not_standby_leader(&self, name: &MemberName) -> Option<OperationError> {
-        let (state, member) = (self.state, name.clone());
+        let state = self.state;
+        let member = name.clone();
         let runs = |name| self.recent_status(name).is_some_and(|status| status.running);
         Some(if !state.members.contains_key(name) {
             OperationError::NoSuchMember { member: member.0 }

@@ -102,7 +102,8 @@ impl ClusterView<'_> {
     fn why_not_ready(&self, name: &MemberName) -> Option<Ineligible> {
         // The lag is limited only with asynchronous replication. Otherwise, the ballots decide.
         let lease = self.state.held().filter(|_| self.state.protection() == Protection::None);
-        let (status, written) = (self.recent_peer(name), lease.map(|record| record.wal_lsn));
+        let status = self.recent_peer(name);
+        let written = lease.map(|record| record.wal_lsn);
         let oldest_wal = self.last_status_of_leader().and_then(|leader| leader.oldest_wal);
         let is_stranded = self.recent_status(name).is_some_and(|standby| {
             standby.streaming_epoch.is_none() && Some(standby.position.lsn) < oldest_wal

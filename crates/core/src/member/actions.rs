@@ -28,7 +28,8 @@ impl Member {
             }
             Action::Propose(command) => self.propose((**command).clone()),
             Action::Vote { epoch, ineligible, non_electable } => {
-                let (epoch, non_electable) = (*epoch, *non_electable);
+                let epoch = *epoch;
+                let non_electable = *non_electable;
                 let ineligible = ineligible.clone();
                 let cast = Step::CastBallot { epoch, ineligible, non_electable };
                 let promise = Step::Record(Change::Promise(epoch));
@@ -38,7 +39,8 @@ impl Member {
                 );
             }
             Action::RecordTimeline { epoch, timeline } => {
-                let (epoch, timeline) = (*epoch, *timeline);
+                let epoch = *epoch;
+                let timeline = *timeline;
                 let record = Step::RecordTimeline { epoch, timeline };
                 let read = Step::Ask(Request::ReadHistory(timeline));
                 self.begin_proposal(ProposalKind::Timeline, [read, record]);
@@ -82,7 +84,8 @@ impl Member {
         // A primary that is killed may have been promoted by hand. Its timeline is then recorded in the identity,
         // because another member may have been granted the same timeline number.
         let foreign = self.foreign_timeline().filter(|_| *action == Action::Kill);
-        let (present, random) = (self.identity().data_id, &mut self.random);
+        let present = self.identity().data_id;
+        let random = &mut self.random;
         let Some((job, mut steps)) = task::job(action, present, || DataId(random.draw())) else {
             return;
         };
@@ -152,12 +155,14 @@ impl Member {
         // When the renewal that ends maintenance mode is applied, other members rely on the guard's deadline.
         // Therefore, the deadline is set first.
         if let Some(record) = state.held().filter(|record| record.paused && !paused) {
-            let (renewals, deadline) = (record.renewals + 1, now + limit);
+            let renewals = record.renewals + 1;
+            let deadline = now + limit;
             let arming =
                 Arming { epoch, renewals, sent: now, deadline, first: true, has_support: false };
             steps.push(Step::Ask(Request::Arm(arming)));
         }
-        let (command, limit) = (Box::new(command), self.config.timings.renew_every);
+        let command = Box::new(command);
+        let limit = self.config.timings.renew_every;
         steps.push(Step::Ask(Request::Propose { command, limit }));
         self.begin(Purpose::Renewal, steps);
     }

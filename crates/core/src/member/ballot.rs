@@ -16,7 +16,8 @@ impl Member {
         non_electable: bool,
     ) -> Ballot {
         let tags = self.state.members.get(&self.config.me).map(|known| &known.tags);
-        let (mut position, mut history) = (found.position, found.history);
+        let mut position = found.position;
+        let mut history = found.history;
         // After a promotion by hand, the ballot states only the WAL from before it, because another member may
         // have been granted a timeline with the same number.
         while self.was_promoted_by_hand(position.timeline, &history)

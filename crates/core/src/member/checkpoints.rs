@@ -47,7 +47,8 @@ impl Checkpoints {
         self.failed_at = end.is_err().then_some(now);
         self.has_first |= running.may_be_first && end.is_ok();
         self.is_needed_for_quorum &= end.is_err();
-        let (began, replayed) = (running.since, (Lsn(0), now));
+        let began = running.since;
+        let replayed = (Lsn(0), now);
         self.rounds.push(Round { began, checkpoint_ended: now, end, replayed, took: None });
     }
 

@@ -100,7 +100,8 @@ impl Health {
             CheckResult::Excused(_) => {}
             CheckResult::Failed(symptom, cause) => {
                 let since = earlier.map_or(check.started_at, |failing| failing.since);
-                let (repeated_at, lasted) = (check.started_at, now.since(since));
+                let repeated_at = check.started_at;
+                let lasted = now.since(since);
                 self.failing = Some(Failing { since, repeated_at, lasted, symptom, cause });
             }
         }

@@ -131,7 +131,8 @@ impl Identity {
                 (self.standby, self.has_followed, self.lost_wal) = (true, true, false)
             }
             Change::Primary => {
-                let (floor, origin) = (self.floor, Origin::Cluster);
+                let floor = self.floor;
+                let origin = Origin::Cluster;
                 self = Self { floor, origin, ..self.with(Change::NewData(self.data_id)) };
             }
             Change::Group(group) => {

@@ -71,7 +71,8 @@ impl Member {
     /// The changes of the identity that must be saved before the result of an inspection is used.
     pub(super) fn compare_with_identity(&mut self, data: &ClusterData) -> Vec<Change> {
         let Some(end) = data.disk_end else { return Vec::new() };
-        let (known, new_id) = (*self.identity(), DataId(self.random.draw()));
+        let known = *self.identity();
+        let new_id = DataId(self.random.draw());
         if known.has_lost_wal(end) {
             self.effects.push(Effect::WalLost { end, floor: known.floor });
             return vec![Change::LostWal(new_id), Change::Floor(end)];

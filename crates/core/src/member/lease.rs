@@ -129,7 +129,8 @@ impl Lease {
         }
         let sent = self.sent_at(record.nonce)?;
         self.renewed = Some(sent);
-        let (epoch, renewals) = (record.epoch, record.renewals);
+        let epoch = record.epoch;
+        let renewals = record.renewals;
         if record.paused {
             self.paused_by = renewals;
             (self.deadline, self.armed) = (None, None);

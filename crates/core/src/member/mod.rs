@@ -354,7 +354,8 @@ impl Member {
     fn record_floor(&mut self) {
         let Some(status) = self.postgres.status() else { return };
         // The received WAL can end in the middle of a record, so the end of a complete one is recorded.
-        let (timeline, received) = (status.timeline, status.received);
+        let timeline = status.timeline;
+        let received = status.received;
         let last =
             std::mem::replace(&mut self.record_end, Position { timeline, lsn: status.replayed });
         let on_disk = [self.record_end, last]
@@ -453,7 +454,8 @@ impl Member {
     }
 
     fn view<'a>(&self, state: &'a ClusterState) -> View<'a> {
-        let (now, timings) = (self.now, self.config.timings);
+        let now = self.now;
+        let timings = self.config.timings;
         let peers = self.peers.iter().filter_map(|(name, report)| {
             let member = state.members.get(name)?;
             let age = now.since(report.received_at);

@@ -27,7 +27,8 @@ impl WalLine {
             Some(left) => (Position { timeline: left.timeline, lsn: left.end }, true),
             None => (wal.end, false),
         };
-        let ((own, has_left), (its, it_has_left)) = (on_last(self), on_last(upstream));
+        let (own, has_left) = on_last(self);
+        let (its, it_has_left) = on_last(upstream);
         differs
             || own.timeline != its.timeline
             || it_has_left && its.lsn < own.lsn

@@ -101,7 +101,8 @@ impl Member {
 
     /// The status that is sent to the other members.
     pub fn status(&self) -> PeerView {
-        let (me, local) = (&self.config.me, self.local());
+        let me = &self.config.me;
+        let local = self.local();
         let server = self.postgres.status();
         let running = matches!(local.pg, PgView::Running(_));
         let serves = running && !self.refuses_sessions();
@@ -221,7 +222,8 @@ impl Member {
     /// Whether a decision, here or on another member, is waiting for this server's status. If so, the server is probed
     /// more often.
     pub fn is_awaited(&self) -> bool {
-        let (state, me) = (&self.state, &self.config.me);
+        let state = &self.state;
+        let me = &self.config.me;
         let is_target = state.switchover.as_ref().is_some_and(|pending| pending.to == *me);
         let reason = &self.decision.reason;
         let catches_up = state.barrier_pending()

@@ -24,7 +24,8 @@ fn principal(who: &str) -> &str {
 impl Event {
     /// A complete sentence without a full stop.
     pub fn text(&self) -> String {
-        let (member, epoch) = (&self.member, self.epoch);
+        let member = &self.member;
+        let epoch = self.epoch;
         use EventDetail as E;
         match &self.detail {
             E::MemberJoined { .. }
@@ -86,7 +87,8 @@ impl Event {
             | E::ArchiveGap { .. }
             | E::ArchiveLeftBehind { .. } => self.backups(),
             E::OutageEnded { duration_ms, cause, former } => {
-                let (duration, cause) = (precise_duration(*duration_ms), cause.text(former));
+                let duration = precise_duration(*duration_ms);
+                let cause = cause.text(former);
                 format!("{member} accepts writes after an outage of {duration}: {cause}")
             }
             E::DrillEnded(drill) => drill.to_string(),
@@ -96,8 +98,8 @@ impl Event {
     }
 
     fn first_data(&self) -> String {
-        let (member, leads) =
-            (&self.member, format!("{} leads in epoch {}", self.member, self.epoch));
+        let member = &self.member;
+        let leads = format!("{} leads in epoch {}", self.member, self.epoch);
         match &self.detail {
             EventDetail::BootstrapStarted { attempt } => {
                 format!("{member} provides the cluster's first data (attempt {attempt})")
@@ -211,7 +213,8 @@ impl Event {
             E::TokenRevoked { name } => format!("token {name} revoked"),
             E::OperationEnded { who, from, operation, end } => {
                 let outcome = if end.done { "done" } else { "not done" };
-                let (who, operation) = (principal(who), operation.request());
+                let who = principal(who);
+                let operation = operation.request();
                 format!("{who} from {from} requested \"{operation}\" ({outcome}): {}", end.result)
             }
             _ => "the passwords for replication and pg_rewind were replaced".to_owned(),

@@ -185,7 +185,8 @@ fn synchronous(state: &ClusterState) -> Option<String> {
     let Some(sync) = state.sync.record() else {
         return (mode != Mode::Off).then(|| without_standbys(state));
     };
-    let (quorum, complete) = (&sync.elections, names(&sync.complete));
+    let quorum = &sync.elections;
+    let complete = names(&sync.complete);
     let one_of = if sync.complete.len() > 1 { "one of " } else { "" };
     let standbys: Vec<_> = quorum.voters.iter().map(|standby| standby.member.clone()).collect();
     let voters = match quorum.votes == standbys.len() {

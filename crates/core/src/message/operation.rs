@@ -527,7 +527,8 @@ impl Display for Found {
                 }
             }
             Self::OtherSettings(differences) => {
-                let (standby, remedy) = (&differences.standby, differences.remedy());
+                let standby = &differences.standby;
+                let remedy = differences.remedy();
                 write!(f, "{standby} would change {differences}; to avoid that, {remedy}")
             }
         }

@@ -36,7 +36,8 @@ impl Display for Step {
 impl Applying {
     /// What happens in the present stage; `None` if this stage has nothing to do.
     pub fn stage_text(&self) -> Option<String> {
-        let (added, removed) = (&self.changes.added, &self.changes.removed);
+        let added = &self.changes.added;
+        let removed = &self.changes.removed;
         match self.stage {
             Stage::Join if !added.is_empty() => Some(format!(
                 "waiting for {}; start Howdah there if it is not running",

@@ -97,7 +97,8 @@ pub(crate) fn upgrade_in_progress(state: &ClusterState) -> Option<String> {
             "return to PostgreSQL {from}: all members stop, and {keeper} checks its old data"
         ));
     }
-    let (attempt, leader) = (upgrades.attempt.as_ref()?, &state.held()?.holder);
+    let attempt = upgrades.attempt.as_ref()?;
+    let leader = &state.held()?.holder;
     let step = match attempt.bundle {
         None => format!("1 of 2: {leader} stops PostgreSQL, and runs pg_upgrade"),
         Some(_) => "2 of 2: the members link their files".to_owned(),

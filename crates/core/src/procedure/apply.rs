@@ -113,7 +113,9 @@ fn provision(view: &ClusterView<'_>, objects: Objects) -> Work {
 
 impl Applying {
     fn advance(&self, next: Stage, sequence: Option<Box<Sequence>>) -> Next<Self> {
-        let (id, seen, at) = (self.audit.id, self.stage.clone(), WallTime::default());
+        let id = self.audit.id;
+        let seen = self.stage.clone();
+        let at = WallTime::default();
         Next::propose(AdvanceApply { id, seen, next, sequence, at })
     }
 
@@ -144,7 +146,8 @@ impl Procedure for Applying {
         if view.raft.leader_name.as_ref() != Some(&view.me.0) || !view.voters().has_quorum {
             return None;
         }
-        let (stage, limit) = (&self.stage, self.limit());
+        let stage = &self.stage;
+        let limit = self.limit();
         // A new agent has no status of the others yet, and would overlook the restarts that they need.
         let lacks_status = view.awaits_settings()
             || view.state.members.keys().any(|name| view.status_of(name).is_none());

@@ -27,7 +27,8 @@ impl RestartOrder {
     ) -> Vec<Step> {
         let is_rolling = kind == Kind::RollingRestart;
         let switches = is_rolling && self.lowered.is_none() && members.len() > 1;
-        let (mut steps, mut follows_leader) = (Vec::new(), false);
+        let mut steps = Vec::new();
+        let mut follows_leader = false;
         for member in &self.members {
             let tasks = [
                 // Each member gets this step, because a failover can make any of them the leader.

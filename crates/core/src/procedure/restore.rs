@@ -56,7 +56,9 @@ impl Procedure for Restore {
     type Answer = Result<RestoreAnswer, Diagnostic>;
 
     fn next(&self, view: &ClusterView<'_>, memory: &Memory<Self>) -> Option<Next<Self>> {
-        let (id, own, at) = (self.0, view.own, WallTime::default());
+        let id = self.0;
+        let own = view.own;
+        let at = WallTime::default();
         let restoring = view.state.backups.restoring.as_ref()?;
         // This is also true if a previous agent has replaced the data.
         let is_replaced = own.position.timeline == restoring.timeline;
@@ -76,7 +78,9 @@ impl Procedure for Restore {
             }
             Some(Ok(RestoreAnswer::Fork(_))) if !is_replaced => return None,
             Some(Ok(RestoreAnswer::Fork(parent))) => {
-                let (incarnation, parent, end) = (own.incarnation, *parent, own.position.lsn);
+                let incarnation = own.incarnation;
+                let parent = *parent;
+                let end = own.position.lsn;
                 Next::propose(BackupCommand::FinishRestore { id, incarnation, parent, end, at })
             }
         })

@@ -26,7 +26,9 @@ pub struct CurrentStep {
 impl CurrentStep {
     pub fn of(state: &ClusterState) -> Option<Self> {
         let sequence = state.sequence.as_ref()?;
-        let (index, id, kind) = (sequence.position()?, sequence.id, sequence.kind);
+        let index = sequence.position()?;
+        let id = sequence.id;
+        let kind = sequence.kind;
         Some(Self { id, kind, index, step: sequence.steps[index].clone() })
     }
 
@@ -66,7 +68,8 @@ impl CurrentStep {
 
     /// The result of a step whose member has not ended it in time.
     fn overdue(&self, turn: &Turn<'_>, limit: Duration) -> Option<StepResult> {
-        let (view, member) = (turn.view, &self.step.member);
+        let view = turn.view;
+        let member = &self.step.member;
         if view.state.any_member(member).is_none() {
             return Some(Err(OperationError::NoSuchMember { member: member.0.clone() }));
         }
@@ -114,7 +117,8 @@ impl Procedure for CurrentStep {
         if !view.own.is_known() || !view.voters().has_quorum {
             return None;
         }
-        let (waited, answer) = (view.now.since(memory.since), memory.answer.as_ref());
+        let waited = view.now.since(memory.since);
+        let answer = memory.answer.as_ref();
         let idle = view.now.since(memory.progressed);
         let turn = Turn { view, kind: self.kind, step: &self.step, waited, idle, answer };
         if turn.actor() == Some(view.me) {

@@ -107,7 +107,8 @@ impl Turn<'_> {
     /// Why a rolling restart must not stop a server now: another of its members does not serve, for example because it is
     /// the old leader after a failover.
     fn other_is_down(&self) -> Option<OperationError> {
-        let (view, state) = (self.view, self.view.state);
+        let view = self.view;
+        let state = self.view.state;
         let members = state.sequence.iter().flat_map(|all| &all.steps).map(|step| &step.member);
         let mut others = members.filter(|name| {
             *name != view.me && state.members.contains_key(name) && !state.fenced.contains(name)
@@ -121,7 +122,9 @@ impl Turn<'_> {
     }
 
     fn begin_switchover(&self) -> Verdict {
-        let (view, state, member) = (self.view, self.view.state, &self.step.member);
+        let view = self.view;
+        let state = self.view.state;
+        let member = &self.step.member;
         // No member has writes to hand over.
         if state.is_standby_cluster() {
             return Verdict::End(Ok(None));
@@ -194,7 +197,8 @@ impl Turn<'_> {
     }
 
     fn follow_switchover(&self, start: &Start) -> Verdict {
-        let (member, takes_over) = (&self.step.member, self.step.task == Task::TakeOver);
+        let member = &self.step.member;
+        let takes_over = self.step.task == Task::TakeOver;
         // For a member that hands over, any other leader will do, also the winner of a failover.
         match self.view.leader_change(Epoch(start.before), takes_over.then_some(member)) {
             None => Verdict::Wait,
@@ -224,7 +228,8 @@ impl Turn<'_> {
     }
 
     fn begin_restart(&self, only: Option<WallTime>) -> Verdict {
-        let (view, own) = (self.view, self.view.own);
+        let view = self.view;
+        let own = self.view.own;
         if view.state.fenced.contains(view.me) {
             return Verdict::End(Err(OperationError::RefusedByMember(LocalRefusal::Fenced)));
         }
@@ -247,7 +252,8 @@ impl Turn<'_> {
     }
 
     fn restart(&self, start: &Start) -> Verdict {
-        let (own, before) = (self.view.own, WallTime(start.before));
+        let own = self.view.own;
+        let before = WallTime(start.before);
         if let Some(result) = own.restart_result(before, start.failures) {
             return Verdict::End(result.map(Some));
         }
@@ -283,7 +289,8 @@ impl Turn<'_> {
         let is_back = own.readiness == Some(Readiness::Ready) && has_looked;
         match self.answer {
             _ if is_new && (!was_ready || is_back) => {
-                let (member, version) = (self.view.me.clone(), agent.version.clone());
+                let member = self.view.me.clone();
+                let version = agent.version.clone();
                 Verdict::End(Ok(Some(Success::AgentRestarted { member, version })))
             }
             None if !is_new => Verdict::Perform(TaskAction::RestartAgent),

@@ -49,7 +49,9 @@ impl Procedure for Withdrawal {
         let Some(Some(incarnation)) = memory.answer else {
             return Some(Next::Perform(AskGuard(*self)));
         };
-        let (Self { epoch, renewals }, member, at) = (*self, view.me.clone(), WallTime::default());
+        let Self { epoch, renewals } = *self;
+        let member = view.me.clone();
+        let at = WallTime::default();
         Some(Next::propose(Withdraw { epoch, renewals, member, incarnation, has_ended: false, at }))
     }
 }

@@ -149,7 +149,8 @@ impl ClusterReport {
 
 impl ClusterView<'_> {
     pub fn report(&self) -> ClusterReport {
-        let (state, record) = (self.state, self.state.leader.as_ref());
+        let state = self.state;
+        let record = self.state.leader.as_ref();
         let witnesses = state.membership.witnesses.keys();
         let report = ClusterReport {
             scope: state.scope.clone(),

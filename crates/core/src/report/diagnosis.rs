@@ -92,8 +92,10 @@ impl ClusterReport {
     }
 
     fn cluster_problems(&self) -> Vec<Problem> {
-        let (mut found, voters) = (Vec::new(), self.voters);
-        let (reachable, total) = (voters.reachable, voters.total);
+        let mut found = Vec::new();
+        let voters = self.voters;
+        let reachable = voters.reachable;
+        let total = voters.total;
         if self.why_apart().is_some() {
             // The other members are running, so the advice to start them, or to recover without them, would be wrong.
             return found;
@@ -247,7 +249,8 @@ impl ClusterReport {
             .members
             .iter()
             .filter_map(|member| Some((member.server_version?, member.name.clone())));
-        let (oldest, newest) = (versions.clone().min()?, versions.max()?);
+        let oldest = versions.clone().min()?;
+        let newest = versions.max()?;
         (oldest.0 != newest.0).then_some(Problem::DifferentVersions([oldest, newest]))
     }
 }

@@ -11,8 +11,8 @@ pub fn clock_problem(others: &[(MemberName, i64)], leader: Option<&MemberName>) 
     let agree = |one: i64, other: i64| one.abs_diff(other) <= TOLERANCE_MS;
     let weight = |offset: i64| {
         let agreeing = others.iter().filter(|(_, other)| agree(offset, *other));
-        let (count, has_leader) =
-            (agreeing.clone().count(), agreeing.into_iter().any(|(name, _)| Some(name) == leader));
+        let count = agreeing.clone().count();
+        let has_leader = agreeing.into_iter().any(|(name, _)| Some(name) == leader);
         (count + usize::from(agree(offset, 0)), has_leader)
     };
     let differing = others.iter().filter(|(_, offset)| !agree(*offset, 0));

@@ -183,8 +183,8 @@ impl ClusterView<'_> {
             self.status_of(name).filter(|_| self.state.first_upstream() != Some(name))?;
         let of_standby_leader =
             || Some(self.status_of(self.state.standby_leader()?)?.0.position.lsn);
-        let (end, received) =
-            (self.leader_lsn().or_else(of_standby_leader)?, Some(status.position.lsn));
+        let end = self.leader_lsn().or_else(of_standby_leader)?;
+        let received = Some(status.position.lsn);
         Some(Lag {
             receive_bytes: end.bytes_since(received.filter(|lsn| *lsn != Lsn(0))?),
             replay_bytes: end.bytes_since(status.replay_lsn?),

@@ -93,7 +93,8 @@ impl OutageWatch {
             if let Some(last) = self.last.take() {
                 let (began, cause, is_estimate) = beginning(view, local, &last);
                 let late = view.now.since(began);
-                let (noticed_after_ms, from) = (millis(late), Some(last.term));
+                let noticed_after_ms = millis(late);
+                let from = Some(last.term);
                 let open =
                     OpenOutage { began: wall - late, noticed_after_ms, is_estimate, cause, from };
                 self.open = Some((open, Some(began)));
@@ -208,7 +209,8 @@ fn beginning(
         return (began, cause, false);
     }
     let reported = view.status_of(&last.term.leader).and_then(|(status, age)| {
-        let (received, open) = (view.now - age, status.outage.as_ref()?);
+        let received = view.now - age;
+        let open = status.outage.as_ref()?;
         let is_timely = status.facts.agent.as_ref().map(|agent| agent.started_at) == last.agent
             && received.since(last.at) <= timings.status_recent;
         let began = received - Duration::from_millis(open.noticed_after_ms);
@@ -220,7 +222,9 @@ fn beginning(
 }
 
 fn own_beginning(view: &ClusterView<'_>, local: &LocalEvidence) -> (BootInstant, OutageCause) {
-    let (own, now, timings) = (view.own, view.now, view.state.settings.timings());
+    let own = view.own;
+    let now = view.now;
+    let timings = view.state.settings.timings();
     let missing =
         own.waiting_commits.as_ref().filter(|_| own.is_primary()).map(|(why, _)| match why {
             Reported::Known(why) => (now, OutageCause::StandbysMissing(why.missing.clone())),

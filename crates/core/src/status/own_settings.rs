@@ -96,9 +96,12 @@ impl ClusterView<'_> {
     /// `None` if the standby has the leader's values, or if those of either are unknown.
     pub fn setting_differences(&self, standby: &MemberName) -> Option<SettingDifferences> {
         let leader = self.state.first_upstream()?;
-        let (old, new) = (self.recent_status(leader)?, self.recent_status(standby)?);
-        let (before, after) = (old.facts.settings.as_ref()?, new.facts.settings.as_ref()?);
-        let (of_leader, of_standby) = (before.values.as_ref()?, after.values.as_ref()?);
+        let old = self.recent_status(leader)?;
+        let new = self.recent_status(standby)?;
+        let before = old.facts.settings.as_ref()?;
+        let after = new.facts.settings.as_ref()?;
+        let of_leader = before.values.as_ref()?;
+        let of_standby = after.values.as_ref()?;
         // A parameter that waits for a restart, or that a server refuses, is a problem of its own.
         let mut refused = self.state.leader_fault_names(Unfit::RefusedSetting);
         refused.extend(self.state.unfit_names(standby, Unfit::RefusedSetting));
@@ -107,7 +110,8 @@ impl ClusterView<'_> {
             pending.any(|other| other.eq_ignore_ascii_case(name))
         };
         let difference = |name: &String| {
-            let (of_leader, of_standby) = (of_leader.get(name), of_standby.get(name));
+            let of_leader = of_leader.get(name);
+            let of_standby = of_standby.get(name);
             let differs = of_leader.map(|it| it.checksum) != of_standby.map(|it| it.checksum);
             (differs && !is_pending(name) && !refused.contains(&name.as_str())).then(|| {
                 SettingDifference {
@@ -124,9 +128,11 @@ impl ClusterView<'_> {
             it.changes_results() || ends_archive && it.name.starts_with("archive_")
         };
         first.sort_by_key(|it| !harms(it));
-        let (is_harmful, others) = (harms(first.first()?), first.len().saturating_sub(MAX_LISTED));
+        let is_harmful = harms(first.first()?);
+        let others = first.len().saturating_sub(MAX_LISTED);
         first.truncate(MAX_LISTED);
-        let (leader, standby) = (leader.clone(), standby.clone());
+        let leader = leader.clone();
+        let standby = standby.clone();
         Some(SettingDifferences { leader, standby, first, others, is_harmful })
     }
 

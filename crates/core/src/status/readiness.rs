@@ -64,7 +64,8 @@ fn serves(view: &ClusterView<'_>) -> bool {
 }
 
 fn after_start(view: &ClusterView<'_>) -> Readiness {
-    let (own, raft) = (view.own, view.raft);
+    let own = view.own;
+    let raft = view.raft;
     let is_in = |nodes: &[GroupNode]| nodes.iter().any(|node| node.node_id == raft.node_id);
     let is_reachable =
         |node: &&GroupNode| view.recent_status(&node.member.as_str().into()).is_some();

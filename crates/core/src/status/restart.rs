@@ -87,7 +87,8 @@ impl RestartOrder {
         let (leader, standbys): (Vec<&MemberReport>, Vec<&MemberReport>) =
             members.iter().partition(|member| member.leads());
         let changed = |direction| leader.iter().find_map(|it| changed_limit(it, direction));
-        let (lowered, raised) = (changed(Ordering::Less), changed(Ordering::Greater));
+        let lowered = changed(Ordering::Less);
+        let raised = changed(Ordering::Greater);
         let before = if lowered.is_none() || raised.is_some() { &standbys[..] } else { &[] };
         let after = if lowered.is_some() { &standbys[..] } else { &[] };
         let order = [before, &leader, after].concat();

@@ -162,7 +162,8 @@ impl<'a> ClusterView<'a> {
     /// Why no primary serves clients; `None` if one does. It may refuse their writes nevertheless, which must not keep
     /// proxies and operations from using it.
     pub fn why_not_serving(&self) -> Option<NotWritable> {
-        let (why, voters) = (self.why_no_primary()?, self.voters());
+        let why = self.why_no_primary()?;
+        let voters = self.voters();
         let is_minority = !voters.has_quorum && voters.reachable * 2 <= voters.total;
         let has_data = why != NotWritable::NoData;
         Some(if is_minority && voters.total > 0 && has_data {
@@ -204,7 +205,8 @@ impl<'a> ClusterView<'a> {
             return Some(NotWritable::ChecksFail(leader.clone(), problem.clone()));
         }
         if !(status.is_primary() && status.admits_clients) {
-            let (leader, reason) = (leader.clone(), status.reason.clone());
+            let leader = leader.clone();
+            let reason = status.reason.clone();
             return Some(NotWritable::LeaderNotReady { leader, reason });
         }
         if status.state == MemberState::Stalled {
@@ -225,7 +227,8 @@ impl<'a> ClusterView<'a> {
         if let Some(record) = state.held().filter(|record| record.epoch > epoch)
             && self.why_not_serving().is_none()
         {
-            let (leader, epoch) = (record.holder.clone(), record.epoch);
+            let leader = record.holder.clone();
+            let epoch = record.epoch;
             return Some(match candidate.filter(|candidate| **candidate != leader).cloned() {
                 Some(candidate) => Err(OperationError::OtherWinner { leader, candidate }),
                 None => Ok(Success::LeaderChanged { leader, epoch }),

@@ -49,7 +49,8 @@ impl Guard {
             self.support.join_other_group();
         }
         self.beats.socket.take_if(|_| before.is_some_and(|it| it.listen != network.listen));
-        let (listen, is_wanted) = (network.listen, network.is_wanted);
+        let listen = network.listen;
+        let is_wanted = network.is_wanted;
         self.support.configure(is_wanted, network.pace, network.peers.keys().cloned().collect());
         self.beats.network = Some(network);
         if is_wanted && self.beats.socket.is_none() {

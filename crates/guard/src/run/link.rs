@@ -31,7 +31,8 @@ pub(super) struct Link {
 impl Link {
     pub fn new(stream: UnixStream) -> std::io::Result<Self> {
         stream.set_nonblocking(true)?;
-        let (input, output) = (Frames::default(), Vec::new());
+        let input = Frames::default();
+        let output = Vec::new();
         Ok(Self { stream, input, output, ended: false, broken: None, version: VERSION })
     }
 

@@ -119,7 +119,8 @@ fn mappings<'a>(maps: &'a str, access: &str) -> Vec<(&'a str, Range<u64>)> {
     maps.lines()
         .filter_map(|line| {
             let mut fields = line.split_whitespace();
-            let ((start, end), permissions) = (fields.next()?.split_once('-')?, fields.next()?);
+            let (start, end) = fields.next()?.split_once('-')?;
+            let permissions = fields.next()?;
             (permissions.starts_with(access) && permissions.ends_with('p'))
                 .then_some((fields.nth(3).unwrap_or_default(), address(start)?..address(end)?))
         })

@@ -202,7 +202,8 @@ impl Guard {
         start: &StartPostgres,
         not_after: Option<BootInstant>,
     ) -> Result<i32, Refusal> {
-        let (data_dir, authority) = (start.data_dir.clone(), start.authority);
+        let data_dir = start.data_dir.clone();
+        let authority = start.authority;
         if let Some(epoch) = authority {
             self.authority(epoch)?;
         }
@@ -336,7 +337,8 @@ impl Guard {
     /// Called when the child process of the first task has ended. `code` is 0 or an error number.
     pub(super) fn disk_task_ended(&mut self, code: Option<i32>) {
         let Some(task) = self.disk_tasks.front() else { return };
-        let (what, data_dir) = (task.what.clone(), task.data_dir.clone());
+        let what = task.what.clone();
+        let data_dir = task.data_dir.clone();
         let written = match code {
             Some(0) => Ok(()),
             other => {

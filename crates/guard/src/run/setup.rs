@@ -173,7 +173,8 @@ fn prepare_vip_process(target: Option<&User>) -> Result<(), String> {
 /// again.
 fn become_user((uid, gid, name): &User) -> Result<(), GuardError> {
     let fault = |why: String| GuardError::Drop { name: name.clone(), why };
-    let (uid, gid) = (Uid::from_raw(*uid), Gid::from_raw(*gid));
+    let uid = Uid::from_raw(*uid);
+    let gid = Gid::from_raw(*gid);
     let groups_of = CString::new(name.as_str()).map_err(|error| fault(error.to_string()))?;
     let steps: [(&str, nix::Result<()>); 3] = [
         ("set its groups", initgroups(&groups_of, gid)),

@@ -96,7 +96,8 @@ impl Rounds {
 
     /// The members that get a beat now.
     pub fn due(&mut self, now: BootInstant) -> Vec<MemberName> {
-        let (began, is_overdue) = (self.began, now >= self.began + self.promise(now) / 7);
+        let began = self.began;
+        let is_overdue = now >= self.began + self.promise(now) / 7;
         self.peers.retain(|name, it| {
             self.names.contains(name) && now.since(it.answered) < self.pace.forget_after
         });

@@ -204,7 +204,8 @@ impl State {
 
     /// Checks whether the interface has the address. Fails if an administrator has configured it.
     fn find(&mut self, index: u32) -> Result<Found, String> {
-        let (address, interface) = (self.vip.address, &self.vip.interface);
+        let address = self.vip.address;
+        let interface = &self.vip.interface;
         match self.addresses.find(&self.vip, index) {
             Ok(Found::Permanent) => Err(format!(
                 "the virtual address {address} was configured on {interface} by other means; \
@@ -225,7 +226,8 @@ impl State {
     }
 
     fn cannot(&self, what: &str, why: &std::io::Error) -> String {
-        let (address, interface) = (self.vip.address, &self.vip.interface);
+        let address = self.vip.address;
+        let interface = &self.vip.interface;
         let hint = match why.kind() {
             std::io::ErrorKind::PermissionDenied => {
                 "; start howdah as root or with CAP_NET_ADMIN and CAP_NET_RAW"
@@ -259,7 +261,8 @@ impl State {
 /// Called by the guard when everything else has ended: waits until the process `pid`, which holds the
 /// address, has exited, and kills it after [`EXIT_LIMIT`].
 pub(super) fn wait_for_end(pid: i32) {
-    let (pid, until) = (Pid::from_raw(pid), boot_now() + EXIT_LIMIT);
+    let pid = Pid::from_raw(pid);
+    let until = boot_now() + EXIT_LIMIT;
     while let Ok(WaitStatus::StillAlive) | Err(Errno::EINTR) =
         waitpid(pid, Some(WaitPidFlag::WNOHANG))
     {

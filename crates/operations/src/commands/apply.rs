@@ -42,7 +42,8 @@ impl Apply {
 
     /// Everything but the roles and databases.
     async fn checked_changes(&self, run: &Run) -> Result<Changes, OperationError> {
-        let (request, node) = (&self.request, &run.node);
+        let request = &self.request;
+        let node = &run.node;
         node.state().admit(Request::Apply)?;
         let names = |names: &[String]| names.iter().cloned().map(MemberName).collect();
         let mut changes = Changes {
@@ -122,7 +123,8 @@ impl Perform for Apply {
         if bytes > MAX_COMMAND_BYTES - MARGIN_BYTES {
             return Err(OperationError::TooLarge);
         }
-        let (audit, events) = (Box::new(run.audit(Operation::Apply)), EventReporter::new(run));
+        let audit = Box::new(run.audit(Operation::Apply));
+        let events = EventReporter::new(run);
         let id = audit.id;
         run.apply(BeginApply { audit, changes }).await?;
         follow(run, id, events).await

@@ -47,11 +47,13 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
     let config = node.configured();
     let first = store::configured(&config).map_err(refused)?;
     // The tasks are read first, so that the listing shows the result of each task that has ended.
-    let (state, facts) = (node.state(), node.with_view(|view| view.backup_facts()));
+    let state = node.state();
+    let facts = node.with_view(|view| view.backup_facts());
     let of_second =
         async { Some(Box::new(list_store(node, first.second.as_ref()?, tasks_only).await)) };
     let (response, second) = tokio::join!(list_store(node, first, tasks_only), of_second);
-    let (backups, chain) = (&state.backups, state.timelines.chain());
+    let backups = &state.backups;
+    let chain = state.timelines.chain();
     let tasks = backups.results.iter().map(|ended| with_store(ended.into(), &ended.run, &state));
     let running = backups
         .running
@@ -184,7 +186,8 @@ pub(crate) struct BeginTask {
 
 impl BeginTask {
     pub fn requested(node: &NodeHandle, request: &StartBackupTaskRequest) -> Result<Self, Status> {
-        let (config, state) = (node.configured(), node.state());
+        let config = node.configured();
+        let state = node.state();
         let backup = store_for_task(node, &request.store)?;
         let needs_full =
             state.backups.archive_in(Some(&backup.destination)).is_some_and(|it| it.needs_backup);
@@ -234,7 +237,8 @@ impl Perform for BeginTask {
     async fn perform(self, run: &Run) -> Result<BackupTask, OperationError> {
         let Self { task, runner, epoch, destination } = self;
         let store = run.node.state().store_for_log(&destination);
-        let (id, at) = (run.node.state().backups.begun.saturating_add(1), clock::wall());
+        let id = run.node.state().backups.begun.saturating_add(1);
+        let at = clock::wall();
         let begun = backup::Run { id, task, runner, epoch, at, slot: None, attempt: 0, store };
         let shown = with_store(BackupTask::from(&begun), &begun, &run.node.state());
         run.apply(BackupCommand::Begin(begun)).await?;

@@ -165,7 +165,8 @@ impl Perform for RunDrill {
         if self.wait_until_fit(run, Some(clock::boot())).await? != from {
             return Err(OperationError::NotHealthy(Unhealthy::LeaderChanges));
         }
-        let (began, started) = (clock::wall(), Instant::now());
+        let began = clock::wall();
+        let started = Instant::now();
         let changed = async {
             self.change_leader(run, &from).await?;
             let to = commit_after(from.epoch.next()).await?;
@@ -180,10 +181,13 @@ impl Perform for RunDrill {
             Ok(_) => wait_for_return(run, &from).await.map(|()| millis(started.elapsed())),
             Err(why) => Err(why.clone()),
         };
-        let (lost, outage_ms) = (lost(&commits, &run.node.state()), millis(outage));
+        let lost = lost(&commits, &run.node.state());
+        let outage_ms = millis(outage);
         let failure =
             returned.clone().err().or((lost > 0).then_some(OperationError::CommitsLost(lost)));
-        let (kind, commits, rejoin_ms) = (self.kind, commits.len() as u64, returned.ok());
+        let kind = self.kind;
+        let commits = commits.len() as u64;
+        let rejoin_ms = returned.ok();
         let drill =
             Drill { kind, began, from, to: to.ok(), outage_ms, commits, lost, rejoin_ms, failure };
         let recorded = run.apply(RecordDrill(drill.clone())).await;

@@ -67,8 +67,9 @@ impl Perform for EndSession {
     }
 
     async fn perform(self, run: &Run) -> Outcome {
-        let (node, transaction, only_statement) =
-            (&run.node, self.transaction, self.only_statement);
+        let node = &run.node;
+        let transaction = self.transaction;
+        let only_statement = self.only_statement;
         let member = node.state().held().ok_or(OperationError::NoLeader)?.holder.clone();
         let result = match member == node.me {
             true => {

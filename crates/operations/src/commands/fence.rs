@@ -34,7 +34,8 @@ impl Perform for Fence {
     }
 
     fn check(&self, view: &ClusterView<'_>) -> Result<(), OperationError> {
-        let (state, member) = (view.state, self.member.clone());
+        let state = view.state;
+        let member = self.member.clone();
         if !state.members.contains_key(&member) || state.fenced.contains(&member) != self.fenced {
             return Ok(());
         }
@@ -45,7 +46,8 @@ impl Perform for Fence {
     }
 
     async fn perform(self, run: &Run) -> Outcome {
-        let (member, fenced) = (|| self.member.clone(), self.fenced);
+        let member = || self.member.clone();
+        let fenced = self.fenced;
         run.apply(SetFence { member: member(), fenced, at: clock::wall() }).await?;
         run.step(Step::FenceRequested { member: member(), fenced });
         let (waiting_for, success) = match fenced {

@@ -67,7 +67,8 @@ impl Perform for Remove {
     }
 
     async fn perform(self, run: &Run) -> Outcome {
-        let (member, mut events) = (self.member, EventReporter::new(run));
+        let member = self.member;
+        let mut events = EventReporter::new(run);
         run.apply(BeginRemoval { member: member.clone(), at: clock::wall() }).await?;
         let look = |view: &ClusterView<'_>| {
             let has_progressed = events.report(view);

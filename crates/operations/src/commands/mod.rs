@@ -124,8 +124,8 @@ impl Control for ControlService {
     }
 
     async fn overview(&self, request: Request<OverviewRequest>) -> Answer<OverviewResponse> {
-        let (caller, OverviewRequest { epoch, with_queries }) =
-            (Caller::from_request(&request), request.into_inner());
+        let caller = Caller::from_request(&request);
+        let OverviewRequest { epoch, with_queries } = request.into_inner();
         as_json(serde_json::to_string(
             &queries::overview::answer(&self.local(), &caller, Epoch(epoch), with_queries).await,
         ))
@@ -403,7 +403,8 @@ impl Control for ControlService {
 
     async fn provision(&self, request: Request<ProvisionRequest>) -> Answer<ProvisionResponse> {
         let ProvisionRequest { json, dry_run } = request.get_ref();
-        let (objects, dry_run) = (provision::decode(json.as_bytes())?, *dry_run);
+        let objects = provision::decode(json.as_bytes())?;
+        let dry_run = *dry_run;
         let request = request.map(|_| provision::Provision { objects, dry_run });
         self.run(request).await.map(Response::new).map_err(refused)
     }

@@ -78,7 +78,8 @@ struct Rebuild {
 
 impl Rebuild {
     fn observe(&mut self, run: &Run, member: &MemberName, status: &MemberStatus) -> Seen<Outcome> {
-        let (state, progress) = (status.state.clone(), status.progress);
+        let state = status.state.clone();
+        let progress = status.progress;
         let seen = (state.clone(), progress);
         let is_new = self.last_seen.replace(seen.clone()) != Some(seen);
         if is_new {

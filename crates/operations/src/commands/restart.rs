@@ -29,7 +29,8 @@ impl Perform for RestartRequest {
         if member.state == MemberState::Unreachable {
             return Err(OperationError::MemberUnreachable { member: member.name });
         }
-        let (role, version_below) = (&self.role, &self.postgres_version_below);
+        let role = &self.role;
+        let version_below = &self.postgres_version_below;
         let conditions = RestartConditions { role, pending: self.pending, version_below };
         conditions.unmet(&member).map_or(Ok(()), |it| Err(OperationError::RestartCondition(it)))
     }
@@ -39,8 +40,8 @@ impl Perform for RestartRequest {
         let before = run.node.with_view(|view| view.recent_status(&member).cloned());
         let before =
             before.ok_or_else(|| OperationError::MemberUnreachable { member: member.clone() })?;
-        let (started_at, failures) =
-            (before.started_at.unwrap_or_default(), before.failure_count());
+        let started_at = before.started_at.unwrap_or_default();
+        let failures = before.failure_count();
         let mut events = EventReporter::new(run);
         run.node.request_restart(&member).await?;
         run.step(Step::RestartStarted { member: member.clone() });

@@ -96,7 +96,8 @@ pub(super) async fn answer(
 }
 
 fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {
-    let (plan, forecast) = (&preview.offer.plan, &preview.offer.forecast);
+    let plan = &preview.offer.plan;
+    let forecast = &preview.offer.forecast;
     RestorePlan {
         store: store.to_owned(),
         backup: plan.backup.label.clone(),
@@ -128,7 +129,8 @@ impl Perform for Cancel {
     async fn perform(self, run: &Run) -> Outcome {
         let state = run.node.state();
         let restore = state.backups.restore().ok_or(conflict(BackupConflict::NotRunning))?;
-        let (id, at) = (restore.id, clock::wall());
+        let id = restore.id;
+        let at = clock::wall();
         let cause = Diagnostic("an operator has cancelled it".to_owned());
         // A runner that is lost would never finish a restore that is decided.
         let command =

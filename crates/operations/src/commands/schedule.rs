@@ -44,7 +44,8 @@ impl Perform for Add {
     type Error = OperationError;
 
     fn for_audit(&self) -> Option<Operation> {
-        let (operation, at) = (self.0.operation().into(), clock::rfc3339(self.0.at));
+        let operation = self.0.operation().into();
+        let at = clock::rfc3339(self.0.at);
         Some(Operation::Schedule { operation, at })
     }
 

@@ -72,7 +72,8 @@ impl ForAudit<Success> for EditConfigResponse {
 }
 
 pub(super) fn current(node: &NodeHandle, caller: &Caller) -> GetConfigResponse {
-    let (state, is_admin) = (node.state(), caller.has_role(Role::Admin));
+    let state = node.state();
+    let is_admin = caller.has_role(Role::Admin);
     let json = if is_admin { cluster::to_json(&state) } else { cluster::to_public_json(&state) };
     let mut overrides = cluster::overrides(&node.configured(), is_admin);
     if let Some(own) = overrides["postgresql"].as_object_mut().filter(|_| !state.own_hba_replaces) {
@@ -144,12 +145,14 @@ pub async fn checked(
     request: &EditConfigRequest,
     caller: &Caller,
 ) -> Result<(EditConfigResponse, Option<ChangeSettings>), EditError> {
-    let (state, config) = (node.state(), node.configured());
+    let state = node.state();
+    let config = node.configured();
     let seen = state.settings_history.version();
     if ![0, seen].contains(&request.expected_version) {
         return Err(OperationError::Rejected(Rejection::OtherSettings(seen)).into());
     }
-    let (edit, old) = (requested(&state, request)?, state.settings.clone());
+    let edit = requested(&state, request)?;
+    let old = state.settings.clone();
     // PostgreSQL's programs validate the parameters.
     let check = move || {
         cluster::edit(&old, edit, (!config.is_witness).then(|| config.for_present_data()).as_ref())
@@ -170,7 +173,8 @@ pub async fn checked(
     response.warnings.extend(strict_warning(&state, &edited.settings));
     let mut keys = changes.iter().map(|it| it.key.as_str()).collect::<Vec<_>>().join(", ");
     clip(&mut keys);
-    let (settings, by) = (edited.settings, caller.name());
+    let settings = edited.settings;
+    let by = caller.name();
     let change = ChangeSettings { seen, settings, keys, by, at: clock::wall() };
     Ok((response, Some(change).filter(|_| !changes.is_empty())))
 }
@@ -192,7 +196,8 @@ fn strict_warning(state: &ClusterState, new: &Settings) -> Option<String> {
 
 fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, EditError> {
     if request.rollback_to > 0 {
-        let (all, number) = (state.settings_history.all(&state.settings), request.rollback_to);
+        let all = state.settings_history.all(&state.settings);
+        let number = request.rollback_to;
         let found = all.into_iter().find(|version| version.number == number);
         let missing = || {
             EditError::Malformed(format!(

@@ -49,7 +49,8 @@ impl Perform for Promote {
             let is_writable = run.node.with_view(|view| view.why_not_serving().is_none());
             return is_writable.then_some(Success::AlreadyPromoted).ok_or(OperationError::NoLeader);
         }
-        let (mut events, mut shown) = (EventReporter::new(run), None);
+        let mut events = EventReporter::new(run);
+        let mut shown = None;
         let mut report = |why: StandbyRefusal| {
             if shown.replace(why.clone()).as_ref() != Some(&why) {
                 run.step(Step::AwaitsSource(why));

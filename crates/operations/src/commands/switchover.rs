@@ -17,9 +17,11 @@ pub(crate) fn checks(
     node: &NodeHandle,
     request: &SwitchoverRequest,
 ) -> (Vec<Check>, Option<MemberName>) {
-    let (leader, candidate) = (named(&request.leader), named(&request.candidate));
+    let leader = named(&request.leader);
+    let candidate = named(&request.candidate);
     node.with_view(|view| {
-        let (leader, candidate) = (leader.as_ref(), candidate.as_ref());
+        let leader = leader.as_ref();
+        let candidate = candidate.as_ref();
         let (mut checks, chosen) = match request.site.as_str() {
             "" => view.switchover_checks(leader, candidate),
             site => view.site_switchover_checks(site, leader, candidate),
@@ -45,7 +47,8 @@ impl Perform for SwitchoverRequest {
         if self.candidate.is_empty() && leader_change::leads_already(run, &self.site) {
             return Ok(Success::SiteLeadsAlready(self.site));
         }
-        let (wanted, limit) = (named(&self.candidate), run.node.timings().candidate_ready);
+        let wanted = named(&self.candidate);
+        let limit = run.node.timings().candidate_ready;
         run.node
             .wait_until(limit, |view| {
                 (!self.site.is_empty() || !view.awaits_candidate(wanted.as_ref())).then_some(())
@@ -59,7 +62,8 @@ impl Perform for SwitchoverRequest {
             return super::standby_cluster::change_leader(run, to).await;
         }
         let from = state.held().ok_or(OperationError::NoLeader)?.holder.clone();
-        let (epoch, at) = (state.epoch(), clock::wall());
+        let epoch = state.epoch();
+        let at = clock::wall();
         run.apply(RequestSwitchover { epoch, from: from.clone(), to: to.clone(), at }).await?;
         run.step(Step::HandoverRequested { from, to: to.clone() });
         let done =

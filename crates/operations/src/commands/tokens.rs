@@ -65,7 +65,8 @@ impl Perform for CreateTokenRequest {
             error: OperationError::Interrupted,
             status: Status::internal(why.to_string()),
         })?;
-        let (made, lifetime_ms) = (clock::wall(), self.lifetime_s.saturating_mul(1000));
+        let made = clock::wall();
+        let lifetime_ms = self.lifetime_s.saturating_mul(1000);
         let expires = (lifetime_ms > 0).then(|| WallTime(made.0.saturating_add(lifetime_ms)));
         let token =
             Token { role, hash: token::hash(&secret), by: run.caller.name(), made, expires };

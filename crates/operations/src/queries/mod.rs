@@ -25,7 +25,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) fn reports(node: Arc<NodeHandle>, watch: bool) -> ReceiverStream<ClusterReport> {
     let (sender, receiver) = mpsc::channel(4);
     tokio::spawn(async move {
-        let (mut changes, mut last) = (node.changes(), None);
+        let mut changes = node.changes();
+        let mut last = None;
         while !sender.is_closed() {
             let report = node.report();
             if last.as_ref() != Some(&report) {
@@ -43,7 +44,8 @@ pub(crate) fn reports(node: Arc<NodeHandle>, watch: bool) -> ReceiverStream<Clus
 
 /// The events that are kept and, with `follow`, each new one.
 pub(crate) fn events(node: &NodeHandle, follow: bool) -> ReceiverStream<Event> {
-    let ((sender, receiver), mut applied) = (mpsc::channel(64), node.log.applied());
+    let (sender, receiver) = mpsc::channel(64);
+    let mut applied = node.log.applied();
     tokio::spawn(async move {
         // The index of the last event that the client has received.
         let mut sent = 0;
@@ -90,7 +92,8 @@ pub(crate) fn log(node: &NodeHandle) -> Result<LogResponse, Status> {
     let applied = node.log.applied().borrow().clone();
     let timelines = applied.state.timelines.recorded.iter().map(|(timeline, record)| {
         let parent = record.parent.unwrap_or_default();
-        let (timeline, epoch) = (timeline.0, record.epoch.0);
+        let timeline = timeline.0;
+        let epoch = record.epoch.0;
         Timeline { timeline, epoch, parent: parent.timeline.0, fork_lsn: parent.end.0 }
     });
     Ok(LogResponse {

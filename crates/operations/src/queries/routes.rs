@@ -31,7 +31,9 @@ pub(crate) async fn answer(
     from: Option<SocketAddr>,
 ) -> RoutesResponse {
     let config = ProxyConfig { max_lag_bytes: request.max_lag_bytes, ..node.config.proxy.clone() };
-    let (arrived, mut changes, mut leases) = (clock::boot(), node.changes(), node.statuses.lease());
+    let arrived = clock::boot();
+    let mut changes = node.changes();
+    let mut leases = node.statuses.lease();
     if request.proxy_id != 0 {
         node.statuses.separate_proxies.record(
             request.proxy_id,
@@ -68,7 +70,8 @@ fn encode(
     // The times of the record concern only the leases of other members.
     let topology = topology::create(view, config, lease, &RecordTimes::new(BootInstant(0)));
     let leader = topology.leader.filter(|leader| leader.name == *view.me);
-    let (epoch, mut hasher) = (view.state.epoch().0, DefaultHasher::new());
+    let epoch = view.state.epoch().0;
+    let mut hasher = DefaultHasher::new();
     let held = view.state.held();
     (epoch, held.is_some(), &leader, &topology.members).hash(&mut hasher);
     let encode_lease = |leader: Leader| HeldLease {

@@ -30,9 +30,12 @@ impl Entry {
         operation: Operation,
         needs_majority: bool,
     ) -> Result<(), OperationError> {
-        let (who, from) = (caller.name(), caller.address());
+        let who = caller.name();
+        let from = caller.address();
         tracing::info!(%who, %from, "received command: {operation}");
-        let (id, at, through) = (rand::random(), clock::wall(), node.me.clone());
+        let id = rand::random();
+        let at = clock::wall();
+        let through = node.me.clone();
         let audit = Audit { id, at, who, from, through, operation, end: None };
         let is_of_chart = matches!(&caller.principal, Principal::Authenticated(it) if it.role == Role::Admin && it.name == CHART_USER);
         let result = if needs_majority || node.log.status().quorum {
@@ -67,7 +70,8 @@ async fn record(node: &NodeHandle, command: impl Into<Command>) -> Result<(), No
     // The majority may be reachable again after a Raft election that is in progress.
     let limit =
         if node.log.status().quorum { timings.audit_entry } else { timings.election_max * 2 };
-    let (command, deadline) = (command.into(), Instant::now() + limit);
+    let command = command.into();
+    let deadline = Instant::now() + limit;
     let mut first_error = None;
     loop {
         match node.propose(command.clone(), Proposer::Operator, deadline - Instant::now()).await {

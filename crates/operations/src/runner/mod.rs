@@ -81,8 +81,9 @@ impl Run {
 
     /// The caller of a procedure, under whose name the audit log records its steps.
     pub fn audit(&self, operation: Operation) -> Audit {
-        let (who, from, through) =
-            (self.caller.name(), self.caller.address(), self.node.me.clone());
+        let who = self.caller.name();
+        let from = self.caller.address();
+        let through = self.node.me.clone();
         Audit { id: rand::random(), at: clock::wall(), who, from, through, operation, end: None }
     }
 

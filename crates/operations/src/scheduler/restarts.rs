@@ -21,7 +21,8 @@ const WAIT_LIMIT: Duration = Duration::from_millis(MAX_DELAY_MS);
 const READING_TIME: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
-    let (report, mut timeouts_ms) = (node.report(), BTreeMap::new());
+    let report = node.report();
+    let mut timeouts_ms = BTreeMap::new();
     // The conditions are checked only once, because each restart changes them.
     for entry in entries {
         let Plan::Restart { role, pending, version_below, timeout_ms } = &entry.plan else {

@@ -81,8 +81,8 @@ pub fn record(
 
 fn record_used(data_dir: &Path, mut used: Values, configured: &Values) -> Result<(), FileError> {
     let file = own_file(data_dir)?;
-    let (written, altered) =
-        (values_in(&file)?, values_in(&data_dir.join("postgresql.auto.conf"))?);
+    let written = values_in(&file)?;
+    let altered = values_in(&data_dir.join("postgresql.auto.conf"))?;
     let number = |value: &String| value.parse::<u32>().ok();
     let is_lower = |name: &String, value: &String| {
         written.get(name).is_none_or(|it| number(it) <= number(value))

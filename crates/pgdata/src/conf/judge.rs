@@ -129,7 +129,8 @@ impl Judge<'_> {
         if let Some(message) = self.refusal(&[])? {
             return Err(io::Error::other(message));
         }
-        let (mut accepted, mut refused) = (Vec::new(), Vec::new());
+        let mut accepted = Vec::new();
+        let mut refused = Vec::new();
         for (name, value) in all {
             accepted.push((name, value));
             if let Some(message) = self.refusal(&accepted)? {

@@ -87,11 +87,13 @@ impl Trial<'_> {
         if open.is_empty() || !matches!(refusal(new), Some(Some(_))) || refusal(old) != Some(None) {
             return Vec::new();
         }
-        let (mut accepted, mut refused) = (old.clone(), Vec::new());
+        let mut accepted = old.clone();
+        let mut refused = Vec::new();
         while let Some(name) = open.pop_first() {
             let group = GROUPS.into_iter().filter(|group| group.contains(&name.as_str())).flatten();
             let others: Vec<String> = group.filter_map(|other| open.take(*other)).collect();
-            let (names, mut tried) = ([vec![name], others].concat(), accepted.clone());
+            let names = [vec![name], others].concat();
+            let mut tried = accepted.clone();
             for name in &names {
                 tried.remove(name);
                 tried.extend(new.get(name).map(|value| (name.clone(), value.clone())));

@@ -173,7 +173,8 @@ impl Destination {
     /// Replaces the empty `pg_wal` of a restored backup by a link, if this member has its WAL in another place.
     pub fn link_new_wal(&self) -> Result<(), CloneError> {
         let Some(wal) = &self.layout.wal else { return Ok(()) };
-        let (link, target) = (self.new_data().join("pg_wal"), wal.stage(Stage::New));
+        let link = self.new_data().join("pg_wal");
+        let target = wal.stage(Stage::New);
         let status = target.join("archive_status");
         std::fs::DirBuilder::new()
             .recursive(true)
@@ -237,7 +238,8 @@ pub async fn base_backup(
     }
     let tokens = Tokens::put(&to.tablespaces, install.major)?;
     let limit = tokio::sync::watch::Sender::new(PREPARATION_IDLE_LIMIT);
-    let (mut last, mut wal_end) = (None, None);
+    let mut last = None;
+    let mut wal_end = None;
     tool.with_idle_limit(limit.subscribe())
         .run(|line| match parse_progress(line) {
             Some(at) => {
@@ -271,8 +273,8 @@ struct Tokens(Vec<(Place, PathBuf)>);
 
 impl Tokens {
     fn put(tablespaces: &[Place], major: u32) -> Result<Self, FileError> {
-        let (mut tokens, name) =
-            (Self(Vec::new()), format!("howdah_{:016x}", rand::random::<u64>()));
+        let mut tokens = Self(Vec::new());
+        let name = format!("howdah_{:016x}", rand::random::<u64>());
         for place in tablespaces {
             for dir in version_dirs(&place.dir, major)? {
                 let path = Path::new(dir.file_name().unwrap_or_default()).join(&name);

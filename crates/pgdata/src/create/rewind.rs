@@ -196,7 +196,8 @@ pub async fn run_rewind(
     if let Some(passfile) = &source.passfile {
         tool = tool.env("PGPASSFILE", passfile);
     }
-    let (mut has_begun, mut source_failed) = (false, false);
+    let mut has_begun = false;
+    let mut source_failed = false;
     let limit = tokio::sync::watch::Sender::new(PREPARATION_IDLE_LIMIT);
     let result = tool.with_idle_limit(limit.subscribe()).run(|line| {
         if line.contains("need to copy") {

@@ -24,7 +24,8 @@ pub(crate) fn correct(
     control: &ControlData,
     major: u32,
 ) -> Result<Option<Original>, FileError> {
-    let (old, new) = (control.timeline, control.min_recovery_end.timeline);
+    let old = control.timeline;
+    let new = control.min_recovery_end.timeline;
     if versions::rewinds_without_checkpoint(major) || new <= old {
         return Ok(None);
     }

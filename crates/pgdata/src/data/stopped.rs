@@ -18,7 +18,8 @@ const MARK: &str = "stopped";
 /// Differs after any server or tool has used the data, and for a copy of it. `None` if a server may be running.
 fn fingerprint(data_dir: &Path) -> Option<Vec<u8>> {
     let control = data_dir.join("global/pg_control");
-    let (meta, sum) = (fs::metadata(&control).ok()?, crc32fast::hash(&fs::read(&control).ok()?));
+    let meta = fs::metadata(&control).ok()?;
+    let sum = crc32fast::hash(&fs::read(&control).ok()?);
     let text = format!("{MARK} {} {}.{} {sum}\n", meta.ino(), meta.mtime(), meta.mtime_nsec());
     (!files::exists(&data_dir.join("postmaster.pid")).ok()?).then(|| text.into_bytes())
 }
@@ -56,7 +57,8 @@ fn write(path: &Path, contents: &[u8]) -> Result<(), FileError> {
 
 /// Writes a missing identity file again, and removes the record.
 pub fn resume(data_dir: &Path, raft_dir: &Path) -> Result<(), FileError> {
-    let (path, file) = (raft_dir.join(COPY), SideFile::Identity.path(data_dir));
+    let path = raft_dir.join(COPY);
+    let file = SideFile::Identity.path(data_dir);
     let record = files::read_if_there(&path)?.unwrap_or_default();
     let end = record.iter().position(|byte| *byte == b'\n');
     let Some(end) = end.filter(|_| record.starts_with(MARK.as_bytes())) else { return Ok(()) };

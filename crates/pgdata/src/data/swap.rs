@@ -111,8 +111,9 @@ fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
 
 /// Makes room in `stage`, and returns the steps that move the present data there, and the data in `from` to its place.
 fn plan(layout: &Layout, from: Stage, stage: Stage) -> Result<Vec<Step>, FileError> {
-    let (data_dir, new, old) =
-        (&layout.data.dir, layout.data.stage(from), layout.data.stage(stage));
+    let data_dir = &layout.data.dir;
+    let new = layout.data.stage(from);
+    let old = layout.data.stage(stage);
     if stage == Stage::Diverged && files::exists(&old.join("PG_VERSION"))? {
         set_aside(&old)?;
     }
@@ -204,7 +205,8 @@ fn renames(
     stage: Stage,
     old: Vec<PathBuf>,
 ) -> Result<Vec<Step>, FileError> {
-    let (new, stage) = (place.stage(from), place.stage(stage));
+    let new = place.stage(from);
+    let stage = place.stage(stage);
     let mut moves = Vec::new();
     if place.stays {
         fs::create_dir_all(&stage).context("create", &stage)?;

@@ -345,7 +345,8 @@ impl Session {
     {
         let (open, ended) = oneshot::channel();
         tokio::spawn(drive(connection, ended));
-        let (client, _open) = (Arc::new(client), Arc::new(open));
+        let client = Arc::new(client);
+        let _open = Arc::new(open);
         Self {
             client,
             timeout,
@@ -411,7 +412,8 @@ impl Session {
     /// Runs statements separated by semicolons in one round trip, and returns the rows of each. If
     /// a statement fails, those after it are not run.
     pub async fn rows(&self, sql: &str) -> Result<Vec<Vec<TextRow>>, SessionError> {
-        let (mut answers, mut rows) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut rows = Vec::new();
         for message in self.limited(self.client.simple_query(sql)).await? {
             match message {
                 SimpleQueryMessage::Row(row) => rows.push(TextRow::of(&row)),

@@ -22,7 +22,8 @@ impl Session {
     /// The text that runs these queries. Each must be a single statement without parameters, and one of a fixed set. It is
     /// prepared when it is used for the second time, so that a short session does no further work.
     pub async fn repeated(&self, queries: &[&str]) -> Result<String, SessionError> {
-        let (mut known, mut texts) = (self.statements.0.lock().await, Vec::new());
+        let mut known = self.statements.0.lock().await;
+        let mut texts = Vec::new();
         for query in queries {
             let number = match known.numbers.get(*query).copied() {
                 None => {

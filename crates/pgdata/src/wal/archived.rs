@@ -38,7 +38,8 @@ pub fn remove_unneeded(
     (redo, size): (Lsn, u64),
     is_archived: impl Fn(Position) -> bool,
 ) -> Result<u64, FileError> {
-    let (needed, mut removed) = (oldest_needed(data_dir, redo)?, 0);
+    let needed = oldest_needed(data_dir, redo)?;
+    let mut removed = 0;
     for file in entries(&data_dir.join("pg_wal"))? {
         let segment = segment_in(&file, size).filter(|_| file.extension().is_none());
         let Some(segment) = segment.filter(|segment| is_archived(*segment)) else { continue };

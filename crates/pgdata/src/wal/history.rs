@@ -79,7 +79,8 @@ pub fn parse(name: &str, text: &str) -> Result<Vec<HistoryEntry>, HistoryError> 
         match entry {
             Some(entry) => append(&mut entries, entry),
             None => {
-                let (name, text) = (name.to_owned(), line.to_owned());
+                let name = name.to_owned();
+                let text = line.to_owned();
                 return Err(HistoryError::Syntax { name, line: index + 1, text });
             }
         }

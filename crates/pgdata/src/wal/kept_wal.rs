@@ -72,7 +72,8 @@ impl Needed {
 /// Start of the first needed segment that is not in pg_wal. A file of another timeline does not count: newer
 /// versions of pg_rewind leave some of the abandoned timeline there.
 pub fn first_missing(data_dir: &Path, needed: &Needed) -> Result<Option<Lsn>, FileError> {
-    let (wal, size) = (data_dir.join("pg_wal"), needed.segment_size.max(1));
+    let wal = data_dir.join("pg_wal");
+    let size = needed.segment_size.max(1);
     let mut present = BTreeSet::new();
     for entry in fs::read_dir(&wal).context("list", &wal)? {
         let name = entry.context("list", &wal)?.file_name();

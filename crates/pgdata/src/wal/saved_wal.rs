@@ -119,7 +119,8 @@ pub fn segment_of(name: &str, segment_size: u64) -> Option<(Timeline, u64)> {
     }
     let part = |from: usize| u32::from_str_radix(&name[from..from + 8], 16).ok();
     let per_4_gib = 0x1_0000_0000 / segment_size;
-    let (high, low) = (u64::from(part(8)?), u64::from(part(16)?));
+    let high = u64::from(part(8)?);
+    let low = u64::from(part(16)?);
     // A higher number would be mistaken for another segment.
     (low < per_4_gib).then_some((Timeline(part(0)?), high * per_4_gib + low))
 }
@@ -146,7 +147,8 @@ fn copy(save: &Save) -> Result<Manifest, FileError> {
     }
     let mut manifest = Manifest { fork: save.fork, end: save.end, ..Manifest::default() };
     for name in wanted {
-        let (from, to) = (wal.join(&name), save.dest_dir.join(&name));
+        let from = wal.join(&name);
+        let to = save.dest_dir.join(&name);
         let length = fs::metadata(&from).context("read", &from)?.len();
         if manifest.bytes + length > save.max_bytes {
             manifest.left_out.push(name);

@@ -70,7 +70,8 @@ impl Sample {
         timeline: Timeline,
     ) -> Result<Option<bool>, SessionError> {
         let sql = "SELECT pg_current_wal_flush_lsn() >= $1::text::pg_lsn, pg_read_binary_file($2, $3, $4, true)";
-        let (end, file) = (Lsn(self.end).to_string(), self.file(history, timeline));
+        let end = Lsn(self.end).to_string();
+        let file = self.file(history, timeline);
         let offset = (self.start % self.segment_size).cast_signed();
         let length = (self.end - self.start).cast_signed();
         let rows = primary.query(sql, &[&end, &file, &offset, &length]).await?;

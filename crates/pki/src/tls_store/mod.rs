@@ -186,7 +186,8 @@ impl TlsStore {
         &self,
         accept: impl FnOnce(&Loaded) -> Result<(), String>,
     ) -> Result<bool, TlsStoreError> {
-        let (texts, current) = (read(&self.paths)?, self.current());
+        let texts = read(&self.paths)?;
+        let current = self.current();
         // Members call this every few seconds, and loading a key takes milliseconds.
         if texts.0 == current.texts.0 {
             return Ok(false);
@@ -299,7 +300,8 @@ fn parse(
     let configs = configs(roots.clone(), &identity.scope, &chain, &key)
         .map_err(|why| content(&paths.cert, &why))?;
     let [server, server_with_tokens, rest] = configs.servers;
-    let (client, client_verifier) = (configs.client, configs.client_verifier);
+    let client = configs.client;
+    let client_verifier = configs.client_verifier;
     Ok(Loaded {
         server,
         server_with_tokens,
@@ -398,7 +400,8 @@ fn configs(
     let inner = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let inner = inner.build().map_err(|why| why.to_string())?;
     let verifier = |mandatory: bool| {
-        let (inner, scope) = (inner.clone(), scope.to_owned());
+        let inner = inner.clone();
+        let scope = scope.to_owned();
         Arc::new(ClientVerifier { inner, scope, mandatory })
     };
     let server = |mandatory: bool, protocol: &[u8]| {

@@ -15,8 +15,8 @@ const UNLIMITED: Duration = Duration::from_millis(i32::MAX as u64);
 /// Returns the status afterwards. The checkpointer reads the configuration before it begins, so this can also prove that
 /// commits check for synchronous standbys.
 pub async fn complete(postgres: &LocalPostgres) -> Result<Answer, RequestError> {
-    let (postmaster, revocations) =
-        (postgres.server.postmaster().await?, postgres.proofs.sync_check_revocations());
+    let postmaster = postgres.server.postmaster().await?;
+    let revocations = postgres.proofs.sync_check_revocations();
     let session = postgres.sessions.session(postgres.timings().checkpoint_login).await?;
     let is_proof = !postgres.proofs.sync_check_proven(postmaster)
         && !current_setting(&session).await?.is_empty();

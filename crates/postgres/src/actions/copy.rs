@@ -56,7 +56,8 @@ pub async fn copy(
     // A copy advances its slot. If it fails, the present data needs the WAL that this member's slot retains, so
     // pg_basebackup gets a temporary one, and the leader advances this member's slot when the copy has arrived.
     let spares_slot = leader.has_free_slot && install::data_major(&postgres.data_dir()).is_some();
-    let (state, me) = (postgres.state(), &postgres.context.config.name);
+    let state = postgres.state();
+    let me = &postgres.context.config.name;
     let is_leader = state.held().is_some_and(|record| record.holder == *source);
     let has_slot = is_leader && slots::wanted(&state, source).contains(&slot_name(me));
     let slot = (has_slot && !spares_slot).then(|| slot_name(me));
@@ -84,8 +85,8 @@ async fn measure(
     to: &Destination,
     epoch: Epoch,
 ) -> Result<(), RequestError> {
-    let (reported, args) =
-        (watch::Sender::new(None), ["--max-rate=1M", "--no-slot"].map(str::to_owned));
+    let reported = watch::Sender::new(None);
+    let args = ["--max-rate=1M", "--no-slot"].map(str::to_owned);
     let report = |progress| _ = reported.send_replace(Some(progress));
     // The real copy reports any error.
     tokio::select! {

@@ -49,7 +49,9 @@ async fn terminate(
             _ => {}
         }
     }
-    let (timings, began, mut ending) = (postgres.timings(), Instant::now(), Ending::new());
+    let timings = postgres.timings();
+    let began = Instant::now();
+    let mut ending = Ending::new();
     loop {
         sessions.retain(|session| state(session.pid).is_some());
         let left: Vec<i32> = sessions.iter().map(|session| session.pid).collect();

@@ -76,7 +76,8 @@ fn pieces(
     segment_size: u64,
 ) -> Vec<Piece> {
     let last = HistoryEntry { timeline: to.timeline, end: to.lsn };
-    let (mut pieces, mut start) = (Vec::new(), from.lsn.0);
+    let mut pieces = Vec::new();
+    let mut start = from.lsn.0;
     for entry in ancestors.iter().chain([&last]).filter(|entry| entry.timeline >= from.timeline) {
         let timeline = entry.timeline;
         if timeline > from.timeline {
@@ -103,7 +104,8 @@ pub struct Incoming {
 
 impl Incoming {
     pub async fn of(postgres: &LocalPostgres, fetch: &Fetch) -> Result<Self, RequestError> {
-        let (data_dir, Fetch { from, to, .. }) = (postgres.data_dir(), fetch.clone());
+        let data_dir = postgres.data_dir();
+        let Fetch { from, to, .. } = fetch.clone();
         let control = ControlData::read(postgres.install(), &data_dir).await?;
         let chain = postgres
             .state()
@@ -155,7 +157,8 @@ impl Incoming {
 
     /// Creates the file for a piece, with the WAL that precedes the piece in its segment.
     pub async fn begin(&self, piece: &Piece) -> Result<File, FileError> {
-        let (path, preceding) = (self.path(piece), self.preceding_file(piece));
+        let path = self.path(piece);
+        let preceding = self.preceding_file(piece);
         std::fs::create_dir_all(self.dir()).context("create", &self.dir())?;
         files::overwrite(&path, &[], 0o600)?;
         let mut file = File::options().write(true).open(&path).await.context("open", &path)?;
@@ -181,7 +184,8 @@ impl Incoming {
 
     /// Builds the file for a piece from its whole `segment`, which is moved if the piece is all of it.
     pub async fn take_from(&self, piece: &Piece, segment: &Path) -> Result<(), FileError> {
-        let (size, path) = (self.control.wal_segment_size, self.path(piece));
+        let size = self.control.wal_segment_size;
+        let path = self.path(piece);
         let Range { start, end } = piece.range.clone().unwrap_or_default();
         if end - start == size {
             std::fs::rename(segment, &path).context("rename", segment)?;

@@ -86,9 +86,10 @@ async fn until_promoted(
     session: &Session,
 ) -> Result<Probe, RequestError> {
     let limit = postgres.timings().promotion_failed;
-    let (mut replayed, mut examined) = (String::new(), Instant::now());
-    let (mut activity, mut checkpointer) =
-        (Activity::of(Work::Promotion), Activity::of(Work::Sync));
+    let mut replayed = String::new();
+    let mut examined = Instant::now();
+    let mut activity = Activity::of(Work::Promotion);
+    let mut checkpointer = Activity::of(Work::Sync);
     loop {
         let sql = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()::text \
                    ELSE 'promoted' END";

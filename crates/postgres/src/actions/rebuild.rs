@@ -59,7 +59,8 @@ pub async fn initdb(postgres: &LocalPostgres) -> Result<(), RequestError> {
 
 /// Links `pg_wal` in an empty data directory to the configured directory. New data keeps such a link.
 pub fn link_wal_dir(postgres: &LocalPostgres) -> Result<(), FileError> {
-    let (data_dir, link) = (postgres.data_dir(), postgres.data_dir().join("pg_wal"));
+    let data_dir = postgres.data_dir();
+    let link = postgres.data_dir().join("pg_wal");
     let Some(wal_dir) = &postgres.context.config.postgresql.wal_dir else { return Ok(()) };
     if link.is_symlink()
         || !matches!(datadir::inspect(&data_dir)?, DataDir::Missing | DataDir::Empty)
@@ -132,9 +133,11 @@ pub async fn rewind(
     let control = ControlData::read(postgres.install(), &data_dir).await?;
     let from = rewind_source(postgres, source)?;
     let kept = keep_common_wal(&data_dir, fork, &control).await?;
-    let (database, epoch) = (check_source(postgres, &from).await?, postgres.state().epoch());
+    let database = check_source(postgres, &from).await?;
+    let epoch = postgres.state().epoch();
     keep_log(postgres).await?;
-    let (mut found, mut is_idle) = (None, false);
+    let mut found = None;
+    let mut is_idle = false;
     let rewinding =
         rewind::run_rewind(postgres.install(), &data_dir, &control, &from, database, |line| {
             if let Some(percent) = percent_of(line) {
@@ -197,7 +200,8 @@ async fn keep_common_wal(
     fork: Position,
     control: &ControlData,
 ) -> Result<Option<KeptWal>, RequestError> {
-    let (data_dir, size) = (data_dir.to_owned(), control.wal_segment_size);
+    let data_dir = data_dir.to_owned();
+    let size = control.wal_segment_size;
     let kept = howdah_os::spawn_blocking(move || kept_wal::keep(&data_dir, fork.lsn, size));
     Ok(match kept.await? {
         Ok(kept) => Some(kept),

@@ -38,7 +38,8 @@ pub(super) async fn bootstrap(
     postgres: &LocalPostgres,
     method: &Method,
 ) -> Result<(), RequestError> {
-    let (install, dir) = (postgres.install(), &postgres.data_dir());
+    let install = postgres.install();
+    let dir = &postgres.data_dir();
     let create = async {
         restored::run(install, dir, (method, &common_params(postgres)), None).await?;
         restored::recover_for_new_cluster(install, dir, method).await?;
@@ -107,7 +108,8 @@ async fn create_standby(
     (from, system): Upstream<'_>,
     prepare: fn(&Path) -> Result<(), FileError>,
 ) -> Result<(), RequestError> {
-    let (install, dir) = (postgres.install(), &postgres.data_dir());
+    let install = postgres.install();
+    let dir = &postgres.data_dir();
     let mut params = common_params(postgres);
     params.push("--role=replica".to_owned());
     let conninfo = from.map(|from| from.conninfo(Some("postgres"))).transpose()?;

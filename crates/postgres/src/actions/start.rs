@@ -75,7 +75,8 @@ pub(super) async fn required_wal(postgres: &LocalPostgres) -> Result<Option<Need
     let data_dir = postgres.data_dir();
     let Some(from) = signals::backup_start(&data_dir)?.map(|it| it.lsn) else { return Ok(None) };
     let control = ControlData::read(postgres.install(), &data_dir).await?;
-    let (to, segment_size) = (control.min_recovery_end, control.wal_segment_size);
+    let to = control.min_recovery_end;
+    let segment_size = control.wal_segment_size;
     let history = history::read_history(&data_dir, to.timeline).unwrap_or_default();
     Ok(Some(Needed { from, to, history, segment_size }))
 }

@@ -28,7 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// Shuts the server down. Unless this `is_urgent`, a session that does not end gets as much time as any other obstacle, and
 /// another site gets all WAL, however far behind it is.
 pub async fn shut_down(postgres: &LocalPostgres, is_urgent: bool) -> Result<Answer, RequestError> {
-    let (state, me) = (postgres.state(), &postgres.context.config.name);
+    let state = postgres.state();
+    let me = &postgres.context.config.name;
     let needs_wal = |member: &MemberName| !is_urgent || state.are_at_same_site(member, me);
     let senders =
         async { other_walsenders(&postgres.sessions.any_session(GRACE).await?, needs_wal).await };
@@ -75,7 +76,9 @@ pub async fn stop(
     postgres.writes.note_shutdown();
     let work =
         if postgres.state().switchover.is_some() { Work::Switchover } else { Work::Shutdown };
-    let (mut activity, mut ending, mut sent) = (Activity::of(work), Ending::new(), Vec::new());
+    let mut activity = Activity::of(work);
+    let mut ending = Ending::new();
+    let mut sent = Vec::new();
     let mut due = Instant::now() + GRACE;
     // If the guard does not answer, the server may still be running.
     while !postgres.server.find_postmaster().await.is_ok_and(|found| found != Some(pid)) {

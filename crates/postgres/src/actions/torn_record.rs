@@ -25,14 +25,16 @@ pub(super) async fn remove(postgres: &LocalPostgres) -> Result<(), RequestError>
     }
     let data_dir = postgres.data_dir();
     let control = ControlData::read(postgres.install(), &data_dir).await?;
-    let (dir, facts) = (data_dir.clone(), control.clone());
+    let dir = data_dir.clone();
+    let facts = control.clone();
     let found = howdah_os::spawn_blocking(move || find(&dir, &facts, &chain)).await?;
     let Some((fork, start)) = found else { return Ok(()) };
     // In data with another history, the fork point can be in the middle of a valid record.
     if postgres.data.disk_end(&control).await?.0 != fork {
         return Ok(());
     }
-    let (wal_dir, at) = (data_dir.join("pg_wal"), Position { lsn: start, ..fork });
+    let wal_dir = data_dir.join("pg_wal");
+    let at = Position { lsn: start, ..fork };
     howdah_os::spawn_blocking(move || erase(&wal_dir, at, control.wal_segment_size)).await??;
     tracing::info!("removed an incomplete WAL record at {fork}, where the next timeline begins");
     Ok(())

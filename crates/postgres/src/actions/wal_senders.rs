@@ -57,7 +57,8 @@ pub(super) async fn until_they_use(
     epoch: Epoch,
     quorum: &CommitQuorum,
 ) -> Result<(), RequestError> {
-    let (session, began) = (postgres.sessions.any_session(LIMIT).await?, Instant::now());
+    let session = postgres.sessions.any_session(LIMIT).await?;
+    let began = Instant::now();
     // Senders that start later have the new setting.
     let mut old: Option<Vec<i32>> = None;
     loop {

@@ -34,7 +34,8 @@ impl Outcomes {
         let earlier = all.remove(subject);
         let failed = |why: &dyn Display| {
             tracing::debug!(%why, "cannot check {subject}");
-            let (last_at, mut cause) = (Instant::now(), why.to_string());
+            let last_at = Instant::now();
+            let mut cause = why.to_string();
             clip(&mut cause);
             Failing { first_at: earlier.map_or(last_at, |it| it.first_at), last_at, cause }
         };

@@ -64,7 +64,8 @@ fn roots(queues: &[Queue]) -> BTreeMap<i32, Vec<&Queue>> {
         .collect();
     let mut roots: BTreeMap<i32, Vec<&Queue>> = BTreeMap::new();
     for queue in queues {
-        let (mut open, mut seen) = (queue.blockers.clone(), BTreeSet::new());
+        let mut open = queue.blockers.clone();
+        let mut seen = BTreeSet::new();
         while let Some(pid) = open.pop() {
             match (seen.insert(pid), queue_of.get(&pid)) {
                 (false, _) => {}
@@ -116,7 +117,8 @@ fn blocker(pid: i32, row: Option<&TextRow>) -> Option<Blocker> {
         (.., Some("active")) => BlockerState::Active,
         _ => BlockerState::IdleInTransaction,
     };
-    let (began, age_s) = (WallTime(row.value(4, WHAT).ok()?), row.value(5, WHAT).ok()?);
+    let began = WallTime(row.value(4, WHAT).ok()?);
+    let age_s = row.value(5, WHAT).ok()?;
     let can_be_canceled = state == BlockerState::Active && row.flag(10, WHAT).ok()?;
     (age_s >= MIN_AGE_S).then_some(Blocker { began, age_s, state, can_be_canceled, ..blocker })
 }
@@ -132,7 +134,8 @@ pub(super) async fn find(session: &Session) -> Result<ClientActivity, SessionErr
     let rows =
         activity(session, roots.keys().copied().chain(roots.values().flat_map(first)).collect())
             .await?;
-    let (mut blockers, mut waiting) = (Vec::new(), BTreeSet::new());
+    let mut blockers = Vec::new();
+    let mut waiting = BTreeSet::new();
     for (pid, queues) in &roots {
         let Some(found) = blocker(*pid, rows.get(pid)) else { continue };
         // Programs wait for an advisory lock on purpose, for as long as its holder is working.

@@ -125,7 +125,8 @@ impl Configuration {
 
     /// The lines of `pg_hba` and `pg_ident` that are in force, unless they are the cluster's.
     pub(crate) fn own_access_rules(&self) -> Result<Vec<AccessRules>, RequestError> {
-        let (config, mut found) = (self.context.current_config(), Vec::new());
+        let config = self.context.current_config();
+        let mut found = Vec::new();
         let lists = [
             ("pg_hba", self.own_hba(), self.may_use_adopted_hba()),
             ("pg_ident", config.postgresql.pg_ident.clone(), config.postgresql.pg_ident.is_empty()),
@@ -163,7 +164,8 @@ impl Configuration {
 
     /// False if PostgreSQL was built without TLS, or if the user's parameters name other certificates or switch TLS off.
     pub fn uses_member_certificate(&self) -> bool {
-        let (state, own) = (self.context.state(), self.context.current_config());
+        let state = self.context.state();
+        let own = self.context.current_config();
         let common = state
             .settings
             .parameters

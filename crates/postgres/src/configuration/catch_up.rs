@@ -50,8 +50,8 @@ impl Configuration {
         // The first decision after `Follow` can be based on a probe from before it.
         let is_isolated =
             probe.in_recovery && probe.upstream.is_empty() && !self.uses_only_archive();
-        let (waits, position) =
-            (&mut lock(&self.catch_up).waits, (probe.started, probe.replay_lsn));
+        let waits = &mut lock(&self.catch_up).waits;
+        let position = (probe.started, probe.replay_lsn);
         *waits = waits.filter(|(known, _)| *known == position && lacks_stream(probe));
         let mut is_recent =
             || waits.get_or_insert_with(|| (position, Instant::now())).1.elapsed() < IDLE_LIMIT;

@@ -78,7 +78,8 @@ impl Configuration {
         configured: &BTreeMap<String, String>,
         sync_names: &str,
     ) -> Option<String> {
-        let (state, me) = (self.context.state(), &self.context.config.name);
+        let state = self.context.state();
+        let me = &self.context.config.name;
         let applies = state.leader.as_ref().is_some_and(|record| record.holder == *me)
             && state.settings.has_slots()
             && self.syncs_slots(configured)

@@ -109,7 +109,8 @@ impl Configuration {
     }
 
     async fn refused_changes(&self, old: Values, new: Values) -> Vec<RefusedChange> {
-        let (context, kept) = (self.context.clone(), lock(&self.kept_certificates).clone());
+        let context = self.context.clone();
+        let kept = lock(&self.kept_certificates).clone();
         let trial = move || {
             let judge = Judge { bin_dir: &context.install().bin_dir, user: &context.os_user };
             let tls = kept.as_ref().or(context.config.tls.as_ref());
@@ -128,7 +129,8 @@ impl Configuration {
 
     /// Tries the parameters that have changed since the last start. Those in `left_out` are refused already.
     pub(super) async fn try_parameters(&self, left_out: &[String]) {
-        let (configured, mut wanted) = (self.configured_parameters(), self.parameters());
+        let configured = self.configured_parameters();
+        let mut wanted = self.parameters();
         let is_new =
             lock(&self.fallback).tried.replace(configured.clone()).as_ref() != Some(&configured);
         if let Some(mut worked) = is_new.then(|| self.worked()).flatten() {

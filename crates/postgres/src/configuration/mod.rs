@@ -201,10 +201,8 @@ impl Configuration {
     }
 
     fn take_over_files(&self) -> Result<(), RequestError> {
-        let (data_dir, config_dir) = (
-            &self.context.config.postgresql.data_dir,
-            self.context.config.postgresql.config_dir.as_deref(),
-        );
+        let data_dir = &self.context.config.postgresql.data_dir;
+        let config_dir = self.context.config.postgresql.config_dir.as_deref();
         if let Some(from) =
             adopted_conf::take_over(data_dir, config_dir, self.context.install().major)?
         {

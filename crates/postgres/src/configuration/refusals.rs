@@ -106,7 +106,8 @@ impl Configuration {
 
     /// The configured parameters and lists whose absence clients would notice; `None` until PostgreSQL has judged them.
     pub(crate) fn refused_names(&self) -> Option<BTreeSet<String>> {
-        let (configured, in_use) = (self.configured_parameters(), self.parameters());
+        let configured = self.configured_parameters();
+        let in_use = self.parameters();
         let replaced = configured.keys().filter(|name| configured.get(*name) != in_use.get(*name));
         let refused = lock(&self.refused);
         refused.judged.as_ref()?;
@@ -140,7 +141,8 @@ impl Configuration {
     /// Lets the installed server judge the parameters, unless it has accepted the same ones before.
     pub(crate) async fn judge_parameters(&self) -> Result<(), RequestError> {
         self.judge_values().await?;
-        let (data_dir, configured) = (self.context.data_dir(), self.configured_parameters());
+        let data_dir = self.context.data_dir();
+        let configured = self.configured_parameters();
         let mut left_out: Vec<String> =
             lock(&self.refused).parameters.iter().map(|it| it.name.clone()).collect();
         if !tls::unreadable_files(&configured, &data_dir).is_empty() {
@@ -152,7 +154,8 @@ impl Configuration {
         let parameters = self.parameters();
         let cause = trial::unusable_log_directory(&parameters, &data_dir);
         if let Some((cause, (name, value))) = cause.zip(parameters.get_key_value("log_directory")) {
-            let (name, value) = (name.clone(), value.clone());
+            let name = name.clone();
+            let value = value.clone();
             lock(&self.refused).parameters.push(LeftOut { name, value, rest: None, cause });
         }
         self.report_refusals();
@@ -197,11 +200,9 @@ impl Configuration {
             },
         ));
         lock(&self.refused).others = others;
-        let (bin_dir, data_dir, user) = (
-            self.context.install().bin_dir.clone(),
-            self.context.data_dir(),
-            self.context.os_user.clone(),
-        );
+        let bin_dir = self.context.install().bin_dir.clone();
+        let data_dir = self.context.data_dir();
+        let user = self.context.os_user.clone();
         let judge = move || {
             let judge = Judge { bin_dir: &bin_dir, user: &user };
             let all =

@@ -149,8 +149,8 @@ impl DataDirectory {
 
     /// Replaces the identity file, and flushes it to disk.
     pub async fn save_identity(&self, identity: Identity) -> Result<(), RequestError> {
-        let (data_dir, raft_dir) =
-            (self.context.data_dir(), self.context.config.raft.data_dir.clone());
+        let data_dir = self.context.data_dir();
+        let raft_dir = self.context.config.raft.data_dir.clone();
         howdah_os::spawn_blocking(move || save_identity(&identity, &data_dir, &raft_dir)).await?
     }
 
@@ -185,7 +185,8 @@ impl DataDirectory {
     /// The time of the last commit in the WAL before `end`; `None` if there is none in the last segments.
     pub async fn last_commit(&self, end: Position) -> Result<Option<WallTime>, RequestError> {
         const SEGMENTS: usize = 16;
-        let (data_dir, major) = (self.context.data_dir(), self.context.install().major);
+        let data_dir = self.context.data_dir();
+        let major = self.context.install().major;
         let control = ControlData::read(self.context.install(), &data_dir).await?;
         let search = move || {
             let history = history::read_history(&data_dir, end.timeline).unwrap_or_default();

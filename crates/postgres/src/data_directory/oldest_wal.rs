@@ -11,7 +11,8 @@ pub(crate) async fn oldest_wal(
     data: &super::DataDirectory,
     data_dir: std::path::PathBuf,
 ) -> Option<Lsn> {
-    let (segment_size, dir) = (data.segment_size().await?, data_dir.join("pg_wal"));
+    let segment_size = data.segment_size().await?;
+    let dir = data_dir.join("pg_wal");
     let oldest = howdah_os::spawn_blocking(move || {
         let names = std::fs::read_dir(dir).ok()?.filter_map(Result::ok);
         complete_from(names.filter_map(|entry| entry.file_name().into_string().ok()), segment_size)

@@ -138,7 +138,8 @@ pub async fn recover(
     let server = server.arg(format!("--max_prepared_transactions={prepared}"));
     let no_file = (how.settings == OfData::Nothing).then(|| "--config_file=/dev/null".to_owned());
     let server = how.args.iter().chain(&no_file).fold(server, Tool::arg);
-    let (mut fatal, mut is_recovered) = (None, false);
+    let mut fatal = None;
+    let mut is_recovered = false;
     let log = |line: &str| {
         if line.contains(NO_DATABASE) {
             is_recovered = true;

@@ -43,7 +43,8 @@ pub(crate) async fn fill(
 ) -> Result<(), RequestError> {
     let dir = &settings.data_dir;
     // Scripts often add lines to this file.
-    let (hba_file, hba) = (dir.join("pg_hba.conf"), settings.hba.join("\n") + "\n");
+    let hba_file = dir.join("pg_hba.conf");
+    let hba = settings.hba.join("\n") + "\n";
     if !settings.hba.is_empty() {
         files::write_atomic(&hba_file, hba.as_bytes(), 0o600)?;
     }
@@ -80,8 +81,8 @@ async fn run(
     settings: &PgSettings,
     password: Option<&Secret>,
 ) -> Result<(), RequestError> {
-    let (user, database) =
-        (&settings.roles.superuser, contents.database.as_deref().unwrap_or("postgres"));
+    let user = &settings.roles.superuser;
+    let database = contents.database.as_deref().unwrap_or("postgres");
     let session = connect(settings).await?;
     roles::set_password(&session, &Login { name: user, password, is_generated: false }).await?;
     if session.query("SELECT FROM pg_database WHERE datname = $1", &[&database]).await?.is_empty() {
@@ -113,7 +114,8 @@ async fn run(
 
 /// Only the member's user can reach its socket. It has the user's parameters, because extensions can need them.
 fn temporary_server(install: &Install, settings: &PgSettings) -> Result<Tool, RequestError> {
-    let (dir, mut conf) = (&settings.data_dir, "include 'postgresql.conf'\n".to_owned());
+    let dir = &settings.data_dir;
+    let mut conf = "include 'postgresql.conf'\n".to_owned();
     for (name, value) in &settings.parameters {
         let _ = writeln!(conf, "{name} = {}", quote(name, value)?);
     }
@@ -142,7 +144,8 @@ fn temporary_server(install: &Install, settings: &PgSettings) -> Result<Tool, Re
 }
 
 async fn connect(settings: &PgSettings) -> Result<Session, SessionError> {
-    let (user, major) = (&settings.roles.superuser, settings.major);
+    let user = &settings.roles.superuser;
+    let major = settings.major;
     let account = Account { user, database: "postgres", is_superuser: true, major };
     let began = tokio::time::Instant::now();
     loop {

@@ -19,11 +19,13 @@ const SESSION_LIMIT: Duration = Duration::from_secs(10);
 impl LocalPostgres {
     /// Called before clients are admitted, and before standbys can copy the data.
     pub(crate) async fn complete_new_data(&self) -> Result<(), RequestError> {
-        let (config, marker) = (self.context.current_config(), self.data_dir().join(NEW_DATA));
+        let config = self.context.current_config();
+        let marker = self.data_dir().join(NEW_DATA);
         if !files::exists(&marker)? {
             return Ok(());
         }
-        let (session, state) = (self.sessions.session(SESSION_LIMIT).await?, self.state());
+        let session = self.sessions.session(SESSION_LIMIT).await?;
+        let state = self.state();
         if !session.is_superuser || session.probe().await?.in_recovery {
             return Ok(());
         }
@@ -53,12 +55,10 @@ impl LocalPostgres {
 
     async fn run_post_bootstrap(&self, script: &Script) -> Result<(), RequestError> {
         let config = &self.context.config;
-        let (host, port) =
-            (config.socket_dir().display().to_string(), config.postgresql.port.to_string());
-        let (dir, user) = (
-            conninfo_value(&host),
-            conninfo_value(&config.postgresql.authentication.superuser.username),
-        );
+        let host = config.socket_dir().display().to_string();
+        let port = config.postgresql.port.to_string();
+        let dir = conninfo_value(&host);
+        let user = conninfo_value(&config.postgresql.authentication.superuser.username);
         let tool = script.tool().arg(format!("dbname=postgres user={user} host={dir} port={port}"));
         let tool = tool
             .env("PGHOST", host)

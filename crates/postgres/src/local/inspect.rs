@@ -180,7 +180,8 @@ impl LocalPostgres {
             .send_replace(disk_end.filter(|_| flushed.is_none()).map(|end| end.lsn));
         let shutdown_end =
             disk_end.filter(|_| control.state == ClusterControlState::ShutDown).map(|end| end.lsn);
-        let (data_dir, major) = (self.data_dir(), self.context.install().major);
+        let data_dir = self.data_dir();
+        let major = self.context.install().major;
         let find = move || layout::missing_tablespace(&data_dir, major);
         let missing = howdah_os::spawn_blocking(find).await??;
         Ok(ClusterData {

@@ -87,8 +87,8 @@ impl LocalPostgres {
             configuration: configuration.clone(),
             roles: roles.clone(),
         });
-        let (diagnosis, writes) =
-            (Arc::new(Diagnosis::new(context.clone())), Arc::<Writes>::default());
+        let diagnosis = Arc::new(Diagnosis::new(context.clone()));
+        let writes = Arc::<Writes>::default();
         let probes = Arc::new(Probes {
             context: context.clone(),
             data: data.clone(),
@@ -100,7 +100,8 @@ impl LocalPostgres {
             writes: writes.clone(),
             state: crate::probes::State::default(),
         });
-        let (log_copy, checks) = (Arc::new(LogCopy::new(&context.config)), CheckResults::default());
+        let log_copy = Arc::new(LogCopy::new(&context.config));
+        let checks = CheckResults::default();
         Ok(Self {
             context,
             data,

@@ -122,8 +122,9 @@ impl LocalPostgres {
         pid: i32,
         mut is_ready: impl FnMut(&ServerStatus) -> bool,
     ) -> Result<(), RequestError> {
-        let (started_at, mut activity, mut refused_since) =
-            (Instant::now(), Activity::of(Work::Recovery), None);
+        let started_at = Instant::now();
+        let mut activity = Activity::of(Work::Recovery);
+        let mut refused_since = None;
         // New WAL can contain the repair of a role.
         let has_upstream = self.configuration.last_written().0.upstream != Upstream::Isolated;
         let login_limit = if has_upstream {

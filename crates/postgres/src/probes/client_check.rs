@@ -170,7 +170,8 @@ impl Probes {
 
     /// The login of an ordinary role reads more catalogs than that of the superuser, so a lock can block only the clients.
     async fn report_waiting_logins(&self, memory: &mut Memory, now: BootInstant) {
-        let (pid, limit) = (memory.order.pid, self.context.timings().check_step);
+        let pid = memory.order.pid;
+        let limit = self.context.timings().check_step;
         let reading = howdah_os::spawn_blocking(move || excuses::login_waits_for_lock(pid));
         let Ok(Ok(do_wait)) = tokio::time::timeout(limit, reading).await else { return };
         memory.logins_wait_since = do_wait.then(|| memory.logins_wait_since.unwrap_or(now));
@@ -188,7 +189,8 @@ impl Probes {
         doubts_logins: bool,
         volume: Option<String>,
     ) -> Result<(), Failure> {
-        let (now, limit) = (boot_now(), self.context.timings().check_step);
+        let now = boot_now();
+        let limit = self.context.timings().check_step;
         let mut clients = None;
         if memory.order.is_primary
             && let Some(kept) = self.sessions.lent_session()

@@ -236,7 +236,8 @@ impl Probes {
             true => session.replay_blockers().await?.into_iter().next(),
             false => None,
         };
-        let (mut since, now) = (lock(&self.state.blocked_since), boot_now());
+        let mut since = lock(&self.state.blocked_since);
+        let now = boot_now();
         *since = blocker.as_ref().map(|_| since.unwrap_or(now));
         let is_reported = since
             .is_some_and(|at| now.since(at) >= self.context.timings().replay_blocked)
@@ -292,8 +293,9 @@ impl Probes {
     }
 
     fn commits_wait_for_replay(&self) -> bool {
-        let (name, state, config) =
-            ("synchronous_commit", self.context.state(), self.context.current_config());
+        let name = "synchronous_commit";
+        let state = self.context.state();
+        let config = self.context.current_config();
         let value = config.postgresql.parameters.get(name).or(state.settings.parameters.get(name));
         value.is_some_and(|value| value.eq_ignore_ascii_case("remote_apply"))
     }
@@ -384,7 +386,8 @@ impl Probes {
         session: &Session,
         limit: Duration,
     ) -> Result<bool, SessionError> {
-        let (began, mut seen) = (boot_now(), self.status_from(&session.probe().await?));
+        let began = boot_now();
+        let mut seen = self.status_from(&session.probe().await?);
         let end = seen.received;
         let has_left =
             |seen: &ServerStatus| seen.standbys.values().max().is_none_or(|it| *it >= end);

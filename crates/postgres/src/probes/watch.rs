@@ -62,12 +62,15 @@ impl Probes {
     /// Probes the server until the agent ends. The interval is normally `ttl`/10, or twice as
     /// long while the results do not change.
     pub async fn watch(self: Arc<Self>, report: impl Fn(Event)) {
-        let (mut last, mut kept, mut failures) = (None, None, 0);
-        let (mut recovery, mut replay) = (Activity::of(Work::Recovery), Activity::of(Work::Replay));
+        let mut last = None;
+        let mut kept = None;
+        let mut failures = 0;
+        let mut recovery = Activity::of(Work::Recovery);
+        let mut replay = Activity::of(Work::Replay);
         let mut running = None;
         loop {
-            let (every, limit) =
-                (self.context.timings().probe_every, self.context.timings().probe_timeout);
+            let every = self.context.timings().probe_every;
+            let limit = self.context.timings().probe_timeout;
             let mut pause = every;
             if !kept.as_ref().is_some_and(KeptSession::is_current) {
                 running =

@@ -39,7 +39,8 @@ impl Probes {
         last_record: &mut Option<(i32, Position)>,
     ) -> Result<Option<Event>, RequestError> {
         let Some(server) = self.server.guard_status().await?.postmaster else { return Ok(None) };
-        let (pid, data_dir) = (server.pid, self.context.data_dir());
+        let pid = server.pid;
+        let data_dir = self.context.data_dir();
         if server.authority.is_none() {
             let is_standby = move || signals::has_standby_signal(&data_dir);
             // The guard is asked again, because it may have promoted the server in the meantime.

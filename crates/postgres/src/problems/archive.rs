@@ -52,7 +52,8 @@ impl ArchiveWatch {
         session: &Session,
     ) -> Result<Option<Problem>, RequestError> {
         const WHAT: &str = "pg_stat_archiver";
-        let (waiting, known) = (waiting_files(postgres).await?, self.0.take());
+        let waiting = waiting_files(postgres).await?;
+        let known = self.0.take();
         let row = match waiting.is_empty() {
             true => None,
             false => session.rows(&session.repeated(&[ARCHIVER]).await?).await?.concat().pop(),
@@ -63,13 +64,15 @@ impl ArchiveWatch {
         };
         let age =
             oldest.metadata().and_then(|it| it.modified()).ok().and_then(|at| at.elapsed().ok());
-        let (files, seconds) = (waiting.len() as u64, age.unwrap_or_default().as_secs());
+        let files = waiting.len() as u64;
+        let seconds = age.unwrap_or_default().as_secs();
         postgres.checks.statistics.send_modify(|it| it.unarchived = Unarchived { files, seconds });
         let (_, since) = self.0.insert(
             known.filter(|(file, _)| file == oldest).unwrap_or((oldest.clone(), Instant::now())),
         );
         let cause = if row.flag(0, WHAT)? {
-            let (segment, last_at) = (row.text(1, WHAT)?.to_owned(), row.text(3, WHAT)?.to_owned());
+            let segment = row.text(1, WHAT)?.to_owned();
+            let last_at = row.text(3, WHAT)?.to_owned();
             return Ok(Some(Problem::ArchiveFails {
                 count: row.value(2, WHAT)?,
                 last_at,

@@ -86,7 +86,9 @@ fn own_value(
     row: &TextRow,
 ) -> Result<Option<(String, OwnValue)>, SessionError> {
     const WHAT: &str = "a parameter";
-    let (name, file, written) = (row.text(0, WHAT)?, row.text(1, WHAT)?, row.text(2, WHAT)?);
+    let name = row.text(0, WHAT)?;
+    let file = row.text(1, WHAT)?;
+    let written = row.text(2, WHAT)?;
     let is_of_howdah =
         file.ends_with("/howdah.conf") || file.ends_with(SideFile::MainConf.suffix());
     let source = match file {

@@ -22,7 +22,8 @@ impl Program {
     /// The version of the program `postgres`. The program is run only after it has changed.
     async fn installed(&mut self, postgres: &LocalPostgres) -> Option<u32> {
         let file = tokio::fs::metadata(postgres.install().postgres()).await.ok()?;
-        let (file, dir) = ((file.ino(), file.ctime()), postgres.install().bin_dir.clone());
+        let file = (file.ino(), file.ctime());
+        let dir = postgres.install().bin_dir.clone();
         if self.0.is_none_or(|(known, _)| known != file) {
             let install = howdah_os::spawn_blocking(move || Install::at(&dir)).await.ok()?.ok()?;
             let version = install.version.split_whitespace().find_map(postgres_version_number);

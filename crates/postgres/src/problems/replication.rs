@@ -44,7 +44,8 @@ pub(super) async fn check_stream(
         let problem = gets_none.then_some(Problem::NoRestoreCommand);
         return postgres.context.problems.set(Detector::NotStreaming, problem);
     }
-    let (data_dir, before) = (postgres.data_dir(), since.take());
+    let data_dir = postgres.data_dir();
+    let before = since.take();
     let read = move || {
         let cause = before.and_then(|before| before.later_messages(&data_dir).cause_of_no_stream());
         (LogEnd::now(&data_dir), cause)
@@ -53,8 +54,8 @@ pub(super) async fn check_stream(
     *since = Some(end);
     let Some(cause) = cause else { return postgres.diagnosis.set_dead_end(None) };
     let follows_source = postgres.state().standby_leader() == Some(&postgres.context.config.name);
-    let (is_removed, text) =
-        (follows_source && cause.text.contains(WAL_REMOVED), Diagnostic(cause.text));
+    let is_removed = follows_source && cause.text.contains(WAL_REMOVED);
+    let text = Diagnostic(cause.text);
     let (dead_end, problem) = match is_removed {
         true => (Some(Replay::RemovedAtSource), Problem::SourceLacksWal),
         false => (
@@ -107,7 +108,8 @@ pub(super) async fn check_retained_wal(
         .await?;
     // -1 means no limit.
     let limit_mb = row.value::<u64>(0, "max_slot_wal_keep_size").unwrap_or(u64::MAX);
-    let (name, retained_mb) = (slot.name.clone(), bytes >> 20);
+    let name = slot.name.clone();
+    let retained_mb = bytes >> 20;
     let is_near_limit = bytes > free || retained_mb > limit_mb / 2;
     if !slot.active {
         return Ok(is_near_limit.then_some(Problem::SlotRetainsWal { slot: name, retained_mb }));

@@ -46,7 +46,8 @@ pub(super) async fn file_errors(session: &Session) -> Result<Option<Problem>, Re
         .iter()
         .filter(|row| !row.text(2, "a name").is_ok_and(|name| pending.contains(&name)));
     let refusals = errors.filter_map(|row| {
-        let (place, cause) = (row.text(0, "a place").ok()?, row.text(1, "an error").ok()?);
+        let place = row.text(0, "a place").ok()?;
+        let cause = row.text(1, "an error").ok()?;
         Some(Refusal { place: place.to_owned(), cause: Diagnostic(cause.to_owned()) })
     });
     Ok(Refusals::of(refusals).map(Problem::FileErrors))

@@ -60,7 +60,8 @@ impl Settings {
 
 /// Returns whether each check had a result.
 async fn check_all(postgres: &LocalPostgres, session: &Session, is_primary: bool) -> bool {
-    let (configuration, checks) = (&postgres.configuration, &postgres.checks);
+    let configuration = &postgres.configuration;
+    let checks = &postgres.checks;
     let note =
         |subject, result: Result<(), RequestError>| checks.outcomes.note(subject, result).is_some();
     let read_only =

@@ -104,8 +104,8 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
     let now = "SELECT (extract(epoch FROM now()) * 1000)::int8, (current_setting('data_checksums') = 'on')::int,
         (current_setting('shared_buffers') = '128MB')::int";
     require_own_server(postgres).await?;
-    let (session, slots) =
-        (postgres.sessions.for_checks(QUERY_LIMIT).await?, format!("{SLOTS} LIMIT {MAX_LISTED}"));
+    let session = postgres.sessions.for_checks(QUERY_LIMIT).await?;
+    let slots = format!("{SLOTS} LIMIT {MAX_LISTED}");
     let sql = session.repeated(&[ACTIVITY, TOTALS, AGES, WAL, checkpoints, &slots, now]).await?;
     let answers = session.rows(&sql).await?;
     let [activity, totals, ages, wal, checkpoints, slots, now] = answers.as_slice() else {
@@ -155,7 +155,8 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
     ] = numbers(checkpoints)?;
     let [now, checksums, default_buffers] = numbers(now)?;
     it.has_checksums = checksums == 1;
-    let (state, own) = (postgres.state(), postgres.context.current_config());
+    let state = postgres.state();
+    let own = postgres.context.current_config();
     let is_chosen = [&state.settings.parameters, &own.postgresql.parameters]
         .iter()
         .any(|all| all.contains_key("shared_buffers"));

@@ -81,16 +81,15 @@ impl TlsWatch {
         postgres: &LocalPostgres,
         path: PathBuf,
     ) -> Result<Option<Problem>, RequestError> {
-        let (postmaster, file) = (postgres.server.postmaster().await?, path.display().to_string());
+        let postmaster = postgres.server.postmaster().await?;
+        let file = path.display().to_string();
         let is_settled =
             |(pid, _, cause): &(i32, _, Option<String>)| *pid == postmaster && cause.is_none();
         let (_, presented, cause) = match self.presented.take().filter(is_settled) {
             Some(known) => self.presented.insert(known),
             None => {
-                let (listen, port) = (
-                    postgres.context.config.postgresql.listen_hosts.join(","),
-                    postgres.context.config.postgresql.port,
-                );
+                let listen = postgres.context.config.postgresql.listen_hosts.join(",");
+                let port = postgres.context.config.postgresql.port;
                 let asking =
                     move || presented(&listen, port).map(|it| (difference(&it, &path), it));
                 let answer = howdah_os::spawn_blocking(asking).await?;

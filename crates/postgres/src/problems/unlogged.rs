@@ -31,7 +31,8 @@ const TABLES: &str = "SELECT count(*), current_database() || '.' || min(oid::reg
 type Directories = BTreeMap<PathBuf, (Option<SystemTime>, usize)>;
 
 pub(super) async fn watch(postgres: &LocalPostgres) {
-    let (mut dirs, mut queried) = (Directories::new(), None::<(Instant, BTreeMap<u32, usize>)>);
+    let mut dirs = Directories::new();
+    let mut queried = None::<(Instant, BTreeMap<u32, usize>)>;
     loop {
         let began = Instant::now();
         if postgres
@@ -39,7 +40,8 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
             .held()
             .is_some_and(|record| record.holder == postgres.context.config.name)
         {
-            let (data_dir, major) = (postgres.data_dir(), postgres.install().major);
+            let data_dir = postgres.data_dir();
+            let major = postgres.install().major;
             let scanning = howdah_os::spawn_blocking(move || scan(&data_dir, major, &dirs));
             dirs = scanning.await.unwrap_or_default();
             let files = by_database(&dirs);
@@ -93,7 +95,9 @@ async fn query(postgres: &LocalPostgres, databases: Vec<u32>) -> Result<(), Requ
         true => Vec::new(),
         false => postgres.sessions.session(QUERY_TIMEOUT).await?.query(sql, &[&databases]).await?,
     };
-    let (mut count, mut example, mut result) = (0, None::<String>, Ok(()));
+    let mut count = 0;
+    let mut example = None::<String>;
+    let mut result = Ok(());
     for name in names {
         let asking = async {
             let session =

@@ -31,7 +31,8 @@ const MIN_FREE_PERCENT: u64 = 5;
 const MUCH_LOST_WAL_BYTES: u64 = 256 << 20;
 
 pub(super) async fn check(postgres: &LocalPostgres) {
-    let (data, raft) = (postgres.data_dir(), postgres.context.config.raft.data_dir.clone());
+    let data = postgres.data_dir();
+    let raft = postgres.context.config.raft.data_dir.clone();
     let major = postgres.install().major;
     let find = move || {
         howdah_pgdata::data::modes::repair(&data);
@@ -155,7 +156,8 @@ impl VolumeProblems {
 /// A tablespace in memory is not reported, because it may be meant for temporary files.
 fn tablespace_volume(dir: &Path) -> Option<Problem> {
     if matches!(mounts::storage(dir), Ok(Storage::ContainerLayer)) {
-        let (volume, path) = (Volume::Tablespace, dir.display().to_string());
+        let volume = Volume::Tablespace;
+        let path = dir.display().to_string();
         return Some(Problem::Volume { volume, path, state: VolumeState::NotPersistent });
     }
     volume(Volume::Tablespace, dir)
@@ -203,7 +205,8 @@ fn is_read_only_after_error(mountinfo: &str, device: u64) -> bool {
 /// directory belongs to another user, or if its mode permits more than 0750.
 fn permissions(data_dir: &Path) -> Option<Problem> {
     let meta = std::fs::metadata(data_dir).ok()?;
-    let (path, required) = (data_dir.display().to_string(), nix::unistd::geteuid().as_raw());
+    let path = data_dir.display().to_string();
+    let required = nix::unistd::geteuid().as_raw();
     if meta.uid() != required {
         return Some(Problem::WrongOwner { path, owner: meta.uid(), required });
     }

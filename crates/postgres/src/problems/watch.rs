@@ -61,7 +61,8 @@ struct Memory {
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
 pub async fn watch(postgres: Arc<LocalPostgres>) {
     let checks = async {
-        let (mut memory, mut woken) = (Memory::default(), postgres.context.check_now.subscribe());
+        let mut memory = Memory::default();
+        let mut woken = postgres.context.check_now.subscribe();
         loop {
             check(&postgres, &mut memory).await;
             if timeout_at(next_tick(INTERVAL).into(), woken.changed()).await.is_ok() {
@@ -111,7 +112,8 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             }
         }
     };
-    let (statistics, unlogged) = (statistics::watch(&postgres), unlogged::watch(&postgres));
+    let statistics = statistics::watch(&postgres);
+    let unlogged = unlogged::watch(&postgres);
     tokio::join!(
         checks,
         writes,
@@ -126,7 +128,8 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
 }
 
 async fn watch_files(postgres: &LocalPostgres) {
-    let (mut program, mut tls) = (Program::default(), TlsWatch::default());
+    let mut program = Program::default();
+    let mut tls = TlsWatch::default();
     loop {
         sleep_until(next_tick(INTERVAL).into()).await;
         if postgres.server.postmaster().await.is_ok() {
@@ -138,7 +141,8 @@ async fn watch_files(postgres: &LocalPostgres) {
 
 async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
     volumes::check(postgres).await;
-    let (mut primary, mut unguarded) = (false, false);
+    let mut primary = false;
+    let mut unguarded = false;
     match postgres.server.postmaster().await {
         Ok(_) => {
             let checked = check_server(postgres, memory).await.inspect_err(|_| {
@@ -197,7 +201,8 @@ async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<b
     postgres.sessions.retry_superuser();
     let session = &postgres.sessions.for_checks(QUERY_TIMEOUT).await?;
     let probe = &session.probe().await?;
-    let (primary, outcomes) = (!probe.in_recovery, &postgres.checks.outcomes);
+    let primary = !probe.in_recovery;
+    let outcomes = &postgres.checks.outcomes;
     outcomes.note("the clients", memory.clients.check(postgres, session).await);
     report(
         postgres,

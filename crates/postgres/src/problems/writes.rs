@@ -45,7 +45,8 @@ fn name(row: &TextRow, column: usize) -> Result<String, RequestError> {
 
 pub(super) async fn wraparound(session: &Session) -> Result<Option<Problem>, RequestError> {
     let oldest = session.row(&session.repeated(&[AGES]).await?).await?;
-    let (is_multixact, age) = (oldest.flag(1, "an age")?, oldest.value::<u64>(2, "an age")?);
+    let is_multixact = oldest.flag(1, "an age")?;
+    let age = oldest.value::<u64>(2, "an age")?;
     if !is_dangerous(age, oldest.value(3, "an age")?) {
         return Ok(None);
     }

@@ -65,7 +65,8 @@ pub async fn provision(
     let session = postgres.sessions.session(STATEMENT_LIMIT).await?.for_long_work().await?;
     session.execute(UNLOGGED).await?;
     let present = catalog::read(postgres, &session, wanted).await?;
-    let (changes, work) = (wanted.changes_from(&present), Work { postgres, session, wanted });
+    let changes = wanted.changes_from(&present);
+    let work = Work { postgres, session, wanted };
     work.check(&present, &changes).await?;
     if dry_run {
         // An earlier attempt may have made changes that only the leader has.
@@ -162,7 +163,8 @@ impl Work<'_> {
     }
 
     async fn make(&self, change: &Change) -> Result<(), ProvisionError> {
-        let (sql, major) = (statement(change, self.wanted), self.postgres.install().major);
+        let sql = statement(change, self.wanted);
+        let major = self.postgres.install().major;
         let made = async {
             match change {
                 Change::CreateExtension { database, .. } => {

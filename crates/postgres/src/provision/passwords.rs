@@ -33,8 +33,8 @@ fn matches(verifier: &str, password: &Password) -> Option<bool> {
     let (iterations, salt) = parameters.split_once(':')?;
     let iterations =
         iterations.parse::<NonZeroU32>().ok().filter(|it| it.get() <= MAX_ITERATIONS)?;
-    let (salt, server_key) =
-        (STANDARD.decode(salt).ok()?, STANDARD.decode(keys.split_once(':')?.1).ok()?);
+    let salt = STANDARD.decode(salt).ok()?;
+    let server_key = STANDARD.decode(keys.split_once(':')?.1).ok()?;
     let normalized = stringprep::saslprep(&password.0).unwrap_or(password.0.as_str().into());
     let mut salted = [0; 32];
     pbkdf2::derive(

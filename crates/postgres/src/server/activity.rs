@@ -85,7 +85,8 @@ pub(crate) struct Activity {
 impl Activity {
     pub fn of(work: Work) -> Self {
         let began = Instant::now();
-        let (samples, timer) = (BTreeMap::new(), StallTimer::default());
+        let samples = BTreeMap::new();
+        let timer = StallTimer::default();
         Self { work, samples, segment: None, sampled: began, began, timer }
     }
 
@@ -96,7 +97,8 @@ impl Activity {
         }
         self.sampled = Instant::now();
         let Ok(processes) = server.processes().await else { return false };
-        let (before, mut progress) = (std::mem::take(&mut self.samples), false);
+        let before = std::mem::take(&mut self.samples);
+        let mut progress = false;
         let children = processes.children();
         for (process, kind) in children.all().filter(|(_, kind)| self.work.is_done_by(*kind)) {
             let Some(sample) = Sample::read(process.pid) else { continue };

@@ -72,7 +72,8 @@ impl Sessions {
 
     /// In the order of preference.
     fn accounts(&self) -> Vec<Account<'_>> {
-        let (config, major) = (&self.context.config, self.context.install().major);
+        let config = &self.context.config;
+        let major = self.context.install().major;
         let roles = [
             (&config.postgresql.authentication.superuser.username, true),
             (&config.postgresql.authentication.replication.username, false),
@@ -110,7 +111,8 @@ impl Sessions {
     }
 
     async fn log_in(&self, limit: Duration) -> Result<Session, SessionError> {
-        let (accounts, config) = (self.accounts(), &self.context.config);
+        let accounts = self.accounts();
+        let config = &self.context.config;
         let last = self.account.load(Ordering::Relaxed);
         let mut refusal = None;
         for nth in (last > 0).then_some(last).into_iter().chain(0..accounts.len()) {
@@ -216,10 +218,8 @@ impl Sessions {
     }
 
     fn superuser(&self) -> Account<'_> {
-        let (user, major) = (
-            &self.context.config.postgresql.authentication.superuser.username,
-            self.context.install().major,
-        );
+        let user = &self.context.config.postgresql.authentication.superuser.username;
+        let major = self.context.install().major;
         Account { user, database: DATABASES[0], is_superuser: true, major }
     }
 
@@ -228,7 +228,8 @@ impl Sessions {
         database: &str,
         limit: Duration,
     ) -> Result<Session, SessionError> {
-        let (config, account) = (&self.context.config, self.superuser());
+        let config = &self.context.config;
+        let account = self.superuser();
         session::connect_to_database(
             &config.socket_dir(),
             config.postgresql.port,
@@ -244,7 +245,8 @@ impl Sessions {
         database: &str,
         limit: Duration,
     ) -> Result<Session, SessionError> {
-        let (config, account) = (&self.context.config, self.superuser());
+        let config = &self.context.config;
+        let account = self.superuser();
         session::connect_like_client(
             &config.socket_dir(),
             config.postgresql.port,

@@ -87,7 +87,8 @@ impl Slots {
 
     /// See `MemberFacts::copied_slots`.
     pub(super) fn copied_slots(&self, probe: &Probe) -> BTreeSet<String> {
-        let (state, me) = (self.context.state(), &self.context.config.name);
+        let state = self.context.state();
+        let me = &self.context.config.name;
         let has_sync = howdah_pgdata::versions::has_slot_sync(self.context.install().major);
         // PostgreSQL synchronizes a copy only through the standby's own slot on the primary.
         let can_sync = state.settings.has_slots() && cascade::upstreams(&state, me).is_empty();
@@ -120,7 +121,8 @@ impl Slots {
         session: &Session,
         probe: &Probe,
     ) -> Result<(), SessionError> {
-        let (state, me) = (self.context.state(), &self.context.config.name);
+        let state = self.context.state();
+        let me = &self.context.config.name;
         if !probe.in_recovery {
             return slots::change(session, &self.follow_unconnected_members(probe)).await;
         }
@@ -144,7 +146,8 @@ impl Slots {
     /// The primary keeps the slot of a member that streams from a standby, because it may have to return.
     /// A member with a new copy no longer needs the WAL for its old data, which could cost it the slot.
     fn follow_unconnected_members(&self, probe: &Probe) -> Vec<SlotChange> {
-        let (state, cluster) = (self.context.state(), &self.context.cluster);
+        let state = self.context.state();
+        let cluster = &self.context.cluster;
         let position = |name| {
             let cascades = !cascade::upstreams(&state, name).is_empty();
             let end = cluster.streamed_to(name).filter(|_| cascades).or(cluster.copied_to(name))?;

@@ -46,7 +46,8 @@ pub(super) fn difference(slot: &Slot, defined: &PermanentSlot) -> Option<String>
 
 impl Slots {
     fn record_slot(&self, state: &ClusterState, slot: &str, exists: bool) {
-        let (seen, member) = (state.settings_history.version(), self.context.config.name.clone());
+        let seen = state.settings_history.version();
+        let member = self.context.config.name.clone();
         let command = RecordSlot { seen, member, slot: slot.to_owned(), exists };
         if command.is_news(state) {
             self.context.cluster.record_slot(command);
@@ -72,7 +73,8 @@ impl Slots {
     }
 
     async fn drop_removed_slots(&self, session: &Session) -> Result<Option<Problem>, RequestError> {
-        let (state, mut problem) = (self.context.state(), None);
+        let state = self.context.state();
+        let mut problem = None;
         for name in state.settings_history.slots_to_drop(&self.context.config.name) {
             if find(&session.probe().await?, name)
                 .is_some_and(|it| self.is_another_slot(&state, it))
@@ -116,7 +118,8 @@ impl Slots {
 
     /// On a primary, compares each slot with its definition, and sets the option `failover` where it is missing.
     async fn adjust_slots(&self, session: &Session, probe: &Probe) -> Option<Problem> {
-        let (state, mut problem) = (self.context.state(), None);
+        let state = self.context.state();
+        let mut problem = None;
         for slot in probe.slots.iter().filter(|slot| slot.is_usable()) {
             let Some(defined) = state.settings.slots.get(&slot.name) else { continue };
             let what = if let Some(found) = difference(slot, defined) {
@@ -151,10 +154,8 @@ impl Slots {
     /// Only a command of the replication protocol can set the option, and it waits until no consumer uses the slot.
     async fn set_failover(&self, session: &Session, name: &str) -> Result<(), RequestError> {
         let config = &self.context.config;
-        let (dir, user) = (
-            conninfo_value(&config.socket_dir().to_string_lossy()),
-            conninfo_value(&config.postgresql.authentication.superuser.username),
-        );
+        let dir = conninfo_value(&config.socket_dir().to_string_lossy());
+        let user = conninfo_value(&config.postgresql.authentication.superuser.username);
         let target = format!(
             "host={dir} port={} user={user} dbname={}",
             config.postgresql.port, session.database
@@ -194,7 +195,8 @@ impl Slots {
 
     /// The steps that can take long: a primary creates the logical slots, and a standby copies them.
     pub(crate) async fn provide_logical_slots(&self) -> Result<(), RequestError> {
-        let (state, slots) = (self.context.state(), self.definitions());
+        let state = self.context.state();
+        let slots = self.definitions();
         let leads = state.held().is_some_and(|record| record.holder == self.context.config.name);
         let mut problem = None;
         if leads && !slots.is_empty() {

@@ -19,7 +19,8 @@ use crate::local::LocalPostgres;
 
 /// Copies the standby leader `from` or, if that is this member, the source.
 pub async fn copy(postgres: &LocalPostgres, from: &MemberName) -> Result<Answer, RequestError> {
-    let (state, config) = (postgres.state(), postgres.context.current_config());
+    let state = postgres.state();
+    let config = postgres.context.current_config();
     let promoted = || RequestError::Failed("the cluster has been promoted".to_owned());
     let source = state.settings.standby_cluster.as_ref().ok_or_else(promoted)?;
     let leads = *from == config.name;
@@ -119,7 +120,8 @@ fn why_no_upstream(states: &[(SourceHost, HostState)]) -> String {
 /// from the control file at the first start.
 pub fn set_configuration_aside(data_dir: &Path) -> Result<(), FileError> {
     for name in ["postgresql.conf", "postgresql.auto.conf"] {
-        let (file, aside) = (data_dir.join(name), data_dir.join(format!("{name}.source")));
+        let file = data_dir.join(name);
+        let aside = data_dir.join(format!("{name}.source"));
         if file.symlink_metadata().is_ok() {
             std::fs::rename(&file, aside).context("rename", &file)?;
         }

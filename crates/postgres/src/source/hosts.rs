@@ -87,7 +87,8 @@ pub(super) async fn ask_all(
 ) -> Result<Vec<(SourceHost, HostState)>, RequestError> {
     let mut asking = tokio::task::JoinSet::new();
     for (nth, host) in hosts.iter().enumerate() {
-        let (install, server) = (postgres.install().clone(), connection(postgres, host)?);
+        let install = postgres.install().clone();
+        let server = connection(postgres, host)?;
         asking.spawn(async move { (nth, ask(&install, &server).await) });
     }
     let mut states = asking.join_all().await;
@@ -136,7 +137,8 @@ pub(super) async fn create_slot(
     slot: &str,
 ) -> Result<(), RequestError> {
     let command = format!("CREATE_REPLICATION_SLOT \"{slot}\" PHYSICAL RESERVE_WAL");
-    let (install, server) = (postgres.install(), &connection(postgres, host)?);
+    let install = postgres.install();
+    let server = &connection(postgres, host)?;
     match psql(install, server, &[SHOW_SQLSTATE, &command]).await {
         Err(why) if why.to_string().contains(DUPLICATE_OBJECT) => {}
         result => return result.map(drop),

@@ -45,7 +45,8 @@ pub async fn examine(
     let archive_has_more = promotion.is_some()
         && shutdown.is_none()
         && archive_has_wal_after(postgres, end.position, control.wal_segment_size).await?;
-    let (own, last_commit) = (WalLine { end: end.position, history }, details.last_replayed);
+    let own = WalLine { end: end.position, history };
+    let last_commit = details.last_replayed;
     Ok(Answer::Source(Box::new(SourceReport {
         system_identifier: control.system_identifier,
         own,
@@ -64,7 +65,8 @@ async fn archive_has_wal_after(
 ) -> Result<bool, RequestError> {
     let Some(command) = postgres.configuration.restore_command() else { return Ok(false) };
     let name = segment_name(end.timeline, end.lsn.0.div_ceil(segment_size), segment_size);
-    let (data_dir, to) = (postgres.data_dir(), "pg_wal/howdah_next_segment");
+    let data_dir = postgres.data_dir();
+    let to = "pg_wal/howdah_next_segment";
     let parts = command
         .split("%%")
         .map(|part| part.replace("%p", to).replace("%f", &name).replace("%r", &name));

@@ -67,8 +67,8 @@ pub async fn findings(
     to: u32,
     needs: Needs,
 ) -> Result<Findings, RequestError> {
-    let (obstacles, postgres) =
-        (super::obstacles::of_member(postgres, to, &needs).await?, postgres.clone());
+    let obstacles = super::obstacles::of_member(postgres, to, &needs).await?;
+    let postgres = postgres.clone();
     howdah_os::spawn_blocking(move || {
         let mut findings = Findings { obstacles, ..Findings::default() };
         findings.measure(&postgres.data_dir())?;
@@ -103,7 +103,8 @@ impl Findings {
         new: &Install,
         needs: &Needs,
     ) -> Result<(), RequestError> {
-        let (data_dir, to) = (postgres.data_dir(), new.major);
+        let data_dir = postgres.data_dir();
+        let to = new.major;
         let judge = Judge { bin_dir: &new.bin_dir, user: &postgres.context.os_user };
         let mut words = new.version.split_whitespace();
         self.version = words
@@ -118,7 +119,8 @@ impl Findings {
         self.missing
             .extend(swap::check_possible(&Layout::of(&data_dir)?).err().map(|why| why.to_string()));
 
-        let (dir, sources) = (extension_dir(new), parameters(postgres, to)?);
+        let dir = extension_dir(new);
+        let sources = parameters(postgres, to)?;
         let further =
             sources.get("extension_control_path").into_iter().flat_map(|(path, _)| path.split(':'));
         let dirs: Vec<PathBuf> =

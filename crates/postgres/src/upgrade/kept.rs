@@ -70,7 +70,8 @@ fn exchange(data_dir: &Path, from: Stage, old: Stage) -> Result<(), RequestError
 /// Fails unless this member has the data from before the last upgrade, and the programs for it. If it has not changed to the
 /// new version yet, this is its present data.
 pub async fn find_old(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let (state, data_dir) = (postgres.state(), postgres.data_dir());
+    let state = postgres.state();
+    let data_dir = postgres.data_dir();
     let last = state.upgrades.in_force().ok_or_else(|| failed("the cluster was not upgraded"))?;
     let install = postgres.context.programs.find(last.plan.from).map_err(failed)?;
     let is_in_use = data_major(&data_dir) == Some(last.plan.from);
@@ -108,7 +109,8 @@ fn require_checkpoint(dir: &Path, control: &ControlData) -> Result<(), RequestEr
 
 /// Removes what no attempt needs any longer. Returns whether this member keeps the data of an old version.
 pub async fn tidy(postgres: &LocalPostgres) -> Result<bool, RequestError> {
-    let (context, rehearsal) = (postgres.context.clone(), postgres.upgrade.rehearsal.clone());
+    let context = postgres.context.clone();
+    let rehearsal = postgres.upgrade.rehearsal.clone();
     // The state is read under the lock, because a step may build a stage while this function waits.
     exclusively(postgres, move |data_dir| {
         let rehearses = rehearsal.try_lock().is_err();

@@ -74,7 +74,8 @@ pub async fn stop(
     pid: i32,
     session: Session,
 ) -> Result<Option<String>, RequestError> {
-    let (state, timings) = (postgres.state(), postgres.timings());
+    let state = postgres.state();
+    let timings = postgres.timings();
     let needs_wal = |name: &_| state.members.get(name).is_some_and(|it| it.tags.permit_linking());
     let mut dispensable = stop::other_walsenders(&session, needs_wal).await?;
     let sql = "SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active";
@@ -113,7 +114,8 @@ pub async fn convert(
     }
     let control = ControlData::read(&shop.from, &postgres.data_dir()).await?;
     let checkpoint = control.scan_start();
-    let (old, major) = (shop.old(), shop.from.major);
+    let old = shop.old();
+    let major = shop.from.major;
     let placeholders = exclusively(postgres, move |data_dir| {
         Skeleton { data_dir, major, control: &control, end: old_end, relations: &relations }
             .create(&old)
@@ -131,7 +133,8 @@ pub async fn convert(
         )));
     }
     exclusively(postgres, move |data_dir| {
-        let (dir, file) = (shop.new_data(), bundle_file(data_dir, id)?);
+        let dir = shop.new_data();
+        let file = bundle_file(data_dir, id)?;
         let Position { lsn: new_end, .. } =
             WalScan::of(&dir, &new, &[], FIRST_TIMELINE).disk_end(new.scan_start())?.position;
         bundle::pack(&dir, shop.to.major, &placeholders, &file)?;

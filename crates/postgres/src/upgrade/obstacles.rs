@@ -22,8 +22,9 @@ pub(super) async fn of_member(
     to: u32,
     needs: &Needs,
 ) -> Result<Vec<String>, RequestError> {
-    let (mut found, data_dir, me) =
-        (Vec::new(), postgres.data_dir(), &postgres.context.config.name);
+    let mut found = Vec::new();
+    let data_dir = postgres.data_dir();
+    let me = &postgres.context.config.name;
     let control = ControlData::read(postgres.install(), &data_dir).await?;
     if let Some(are_on) = needs.has_checksums.filter(|it| *it != control.data_checksums) {
         let (state, option) = if are_on { ("off", "--enable") } else { ("on", "--disable") };
@@ -34,7 +35,8 @@ pub(super) async fn of_member(
         ));
     }
     found.extend(of_debian(&data_dir).map(|problem| problem.to_string()));
-    let (state, session) = (postgres.state(), postgres.sessions.session(LIMIT).await?);
+    let state = postgres.state();
+    let session = postgres.sessions.session(LIMIT).await?;
     if state.first_upstream() != Some(me) {
         let is_lost = |slot: &Slot| {
             !slot.synced
@@ -157,8 +159,8 @@ impl Survey {
             return Ok(());
         }
         let sql = "SELECT coalesce(last_failed_time > coalesce(last_archived_time, '-infinity'), false) FROM pg_stat_archiver";
-        let (fails, waiting) =
-            (session.row(sql).await?.flag(0, "a failure")?, unarchived(&postgres.data_dir())?);
+        let fails = session.row(sql).await?.flag(0, "a failure")?;
+        let waiting = unarchived(&postgres.data_dir())?;
         if waiting > if fails { 0 } else { MAX_UNARCHIVED } {
             self.obstacles.push(format!("{waiting} WAL files wait for archive_command; let it catch up, and see PostgreSQL's log if it fails"));
         }

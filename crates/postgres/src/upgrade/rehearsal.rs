@@ -41,11 +41,9 @@ pub async fn with_empty_cluster<T>(
     try_out: impl AsyncFnOnce(PathBuf, PathBuf) -> T,
 ) -> Result<T, RequestError> {
     in_private_dir(postgres, async |dir| {
-        let (install, data_dir, empty) = (
-            postgres.context.programs.find(to).map_err(failed)?,
-            dir.join("new"),
-            dir.join("empty"),
-        );
+        let install = postgres.context.programs.find(to).map_err(failed)?;
+        let data_dir = dir.join("new");
+        let empty = dir.join("empty");
         postgres.upgrade.create_in_workshop(empty.clone()).await?;
         install
             .tool("initdb")

@@ -44,7 +44,8 @@ pub(super) async fn restore(
     shop: &Workshop,
     is_required: bool,
 ) -> Result<Vec<String>, RequestError> {
-    let (upgraded, file) = (shop.new_data(), shop.dir.join("schema.dump"));
+    let upgraded = shop.new_data();
+    let file = shop.dir.join("schema.dump");
     exclusively(postgres, move |_| Ok(files::remove_tree(&upgraded)?)).await?;
     shop.initdb(&shop.to, &shop.new_data()).await?;
     shop.start(&shop.to, "new", "-b").await?;

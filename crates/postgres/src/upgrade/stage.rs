@@ -60,13 +60,15 @@ pub async fn last_checkpoint(postgres: &LocalPostgres) -> Result<Option<Position
 
 /// Unpacks the bundle of the attempt `id` and, unless this member is the keeper, adds links to its files.
 pub async fn link(postgres: &LocalPostgres, id: u64) -> Result<(), RequestError> {
-    let (state, me) = (postgres.state(), &postgres.context.config.name);
+    let state = postgres.state();
+    let me = &postgres.context.config.name;
     let attempt = state.upgrades.attempt.as_ref().filter(|it| it.id == id);
     let (attempt, bundle) = attempt
         .and_then(|it| Some((it, it.bundle.as_ref()?)))
         .ok_or_else(|| failed("the upgrade has ended"))?;
     let install = postgres.context.programs.find(attempt.plan.to).map_err(failed)?;
-    let (hash, is_keeper) = (bundle.hash.clone(), attempt.is_keeper(me));
+    let hash = bundle.hash.clone();
+    let is_keeper = attempt.is_keeper(me);
     let is_leader = state.held().is_some_and(|record| record.holder == *me);
     exclusively(postgres, move |data_dir| {
         let file = bundle_file(data_dir, id)?;
@@ -82,7 +84,8 @@ pub async fn link(postgres: &LocalPostgres, id: u64) -> Result<(), RequestError>
     })
     .await?;
     // The bundle has the leader's control file, which says how the pages must be read (rule U1).
-    let (old, new) = (postgres.data_dir(), stage_of(&postgres.data_dir(), Stage::Upgraded, id)?);
+    let old = postgres.data_dir();
+    let new = stage_of(&postgres.data_dir(), Stage::Upgraded, id)?;
     let (old, new) = tokio::try_join!(
         ControlData::read(postgres.install(), &old),
         ControlData::read(install, &new)
@@ -192,7 +195,8 @@ fn relation_files(
             }
         }
         let suffixes = dirs[dir].get(file_name(old)).map_or(&[][..], Vec::as_slice);
-        let (old, path) = (data_dir.join(old), new.join(path));
+        let old = data_dir.join(old);
+        let path = new.join(path);
         // A standby has no files of unlogged relations.
         if !suffixes.contains(&String::new()) && !files::exists(&files::beside(&path, "_init"))? {
             return Err(failed(format!("the file {} is missing", old.display())));
@@ -209,7 +213,9 @@ fn relation_files(
 /// Takes over the configuration, certificates, logs, and whatever else an operator has put into the data directory.
 fn add_own_files(data_dir: &Path, new: &Path) -> Result<(), RequestError> {
     walk(data_dir, Path::new(""), &mut |path, is_dir| {
-        let (from, to, name) = (data_dir.join(path), new.join(path), file_name(path));
+        let from = data_dir.join(path);
+        let to = new.join(path);
+        let name = file_name(path);
         let is_left = POSTGRES_DIRS.contains(&name)
             || [MARKER, LINKS, "PG_VERSION"].contains(&name)
             || name.ends_with(".signal")

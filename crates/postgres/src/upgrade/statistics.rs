@@ -24,7 +24,8 @@ const PASSING: [&str; 4] = ["55P03", "40", "53", "57"];
 /// Continues after a table that cannot be analyzed, and returns such tables as a problem. After an error, a repetition skips the
 /// tables that are done.
 pub async fn analyze(postgres: &LocalPostgres) -> Result<Option<Problem>, RequestError> {
-    let (mut failures, mut passing) = (Vec::new(), None);
+    let mut failures = Vec::new();
+    let mut passing = None;
     let all = databases(&postgres.sessions.session(LIMIT).await?).await?;
     for database in all {
         let session = postgres.sessions.session_in(&database, LIMIT).await?.for_long_work().await?;

@@ -157,7 +157,8 @@ pub async fn survey(postgres: &LocalPostgres, to: u32) -> Result<Survey, Request
 }
 
 async fn survey_once(postgres: &LocalPostgres, to: u32) -> Result<Survey, RequestError> {
-    let (session, from) = (postgres.sessions.session(LIMIT).await?, postgres.install().major);
+    let session = postgres.sessions.session(LIMIT).await?;
+    let from = postgres.install().major;
     let mut survey = Survey { obstacles: obstacles(&session).await?, ..Survey::default() };
     for slot in session.probe().await?.slots {
         survey.obstacles.extend(slot_obstacle(postgres, &session, &slot, to).await?);
@@ -271,7 +272,8 @@ async fn slot_obstacle(
     slot: &Slot,
     to: u32,
 ) -> Result<Option<String>, SessionError> {
-    let (name, from) = (&slot.name, postgres.install().major);
+    let name = &slot.name;
+    let from = postgres.install().major;
     let is_permanent = postgres.state().settings.slots.contains_key(name);
     let remove = match is_permanent {
         true => format!("remove it with `howdah edit-config -s slots.{name}=null`"),
@@ -304,7 +306,8 @@ async fn has_unread_changes(
     session: &Session,
     name: &str,
 ) -> Result<bool, SessionError> {
-    let (name, copy) = (literal(name), format!("'upgrade_check_{:08x}'", rand::random::<u32>()));
+    let name = literal(name);
+    let copy = format!("'upgrade_check_{:08x}'", rand::random::<u32>());
     let database = texts(
         session,
         &format!("SELECT database FROM pg_replication_slots WHERE slot_name = {name}"),

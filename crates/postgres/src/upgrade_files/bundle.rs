@@ -50,7 +50,8 @@ pub(crate) fn pack(
     placeholders: &Placeholders,
     to: &Path,
 ) -> Result<(), RequestError> {
-    let (mut links, mut sent) = (Vec::new(), Vec::new());
+    let mut links = Vec::new();
+    let mut sent = Vec::new();
     walk(dir, Path::new(""), &mut |path, _| {
         if !is_data(path, major) {
             return Ok(false);
@@ -95,8 +96,8 @@ fn write(dir: &Path, paths: &[PathBuf], to: &Path) -> io::Result<()> {
 }
 
 pub(crate) fn hash(file: &Path) -> Result<String, FileError> {
-    let (mut digest, mut buffer) =
-        (ring::digest::Context::new(&ring::digest::SHA256), vec![0; BUFFER_BYTES]);
+    let mut digest = ring::digest::Context::new(&ring::digest::SHA256);
+    let mut buffer = vec![0; BUFFER_BYTES];
     let mut reader = fs::File::open(file).context("read", file)?;
     loop {
         match reader.read(&mut buffer).context("read", file)? {
@@ -118,7 +119,8 @@ pub(crate) fn unpack(
     let mut tar = tar::Archive::new(BufReader::with_capacity(BUFFER_BYTES, GzDecoder::new(reader)));
     for entry in tar.entries()? {
         let mut entry = entry?;
-        let (path, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+        let path = entry.path()?.into_owned();
+        let kind = entry.header().entry_type();
         if !stays_inside(&path) || !(kind.is_dir() || kind.is_file()) {
             return Err(io::Error::other(format!("unexpected entry {}", path.display())));
         } else if !is_wanted(&path) {

@@ -19,7 +19,8 @@ fn size_of(path: &Path) -> Option<u64> {
 
 /// The server must be stopped.
 pub(crate) fn record(data_dir: &Path) -> Result<(), RequestError> {
-    let (major, mut sizes) = (data_major(data_dir).unwrap_or_default(), BTreeMap::new());
+    let major = data_major(data_dir).unwrap_or_default();
+    let mut sizes = BTreeMap::new();
     walk(data_dir, Path::new(""), &mut |path, is_dir| {
         let is_listed =
             DIRS.iter().any(|dir| path.starts_with(dir)) && !is_foreign_in_tablespace(path, major);

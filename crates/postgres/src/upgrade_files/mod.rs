@@ -79,7 +79,8 @@ pub(crate) fn walk(
     visit: &mut impl FnMut(&Path, bool) -> Result<bool, RequestError>,
 ) -> Result<(), RequestError> {
     for entry in entries(&root.join(dir))? {
-        let (path, is_dir) = (dir.join(entry.file_name().unwrap_or_default()), entry.is_dir());
+        let path = dir.join(entry.file_name().unwrap_or_default());
+        let is_dir = entry.is_dir();
         if visit(&path, is_dir)? && is_dir {
             walk(root, &path, visit)?;
         }

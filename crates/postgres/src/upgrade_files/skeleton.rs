@@ -65,10 +65,11 @@ impl Skeleton<'_> {
     /// Writes the skeleton to `to`, and its tablespaces beside it.
     pub fn create(&self, to: &Path) -> Result<Placeholders, RequestError> {
         create_dir(to)?;
-        let (mut placeholders, is_unread) =
-            (Placeholders::new(), self.relations.unread_in(self.data_dir));
+        let mut placeholders = Placeholders::new();
+        let is_unread = self.relations.unread_in(self.data_dir);
         walk(self.data_dir, Path::new(""), &mut |path, is_dir| {
-            let (from, target) = (self.data_dir.join(path), to.join(path));
+            let from = self.data_dir.join(path);
+            let target = to.join(path);
             let (number, fork) = split_relation(file_name(path));
             if !is_data(path, self.major) {
                 return Ok(false);
@@ -101,7 +102,8 @@ impl Skeleton<'_> {
     /// The server writes to the segments of the checkpoint. It only reads earlier ones, to check the logical slots, and
     /// would overwrite later ones.
     fn add_wal(&self, from: &Path, to: &Path) -> Result<(), RequestError> {
-        let (name, size) = (file_name(from), self.control.wal_segment_size);
+        let name = file_name(from);
+        let size = self.control.wal_segment_size;
         match segment_of(name, size).map(|(_, number)| number) {
             Some(number) if number < self.control.redo.0 / size => {
                 symlink(from, to).context("create the link", to)?

@@ -132,7 +132,8 @@ impl Workshop {
     }
 
     pub fn configure(&self, install: &Install, data_dir: &Path) -> Result<(), RequestError> {
-        let (mut text, parameters) = (String::new(), &self.source.parameters);
+        let mut text = String::new();
+        let parameters = &self.source.parameters;
         for (name, value) in parameters {
             let _ = writeln!(text, "{name} = {}", quote(name, value)?);
         }

@@ -178,7 +178,8 @@ impl Listener {
     pub async fn connect(&self, client: Client<'_>) -> Result<Server<'_>, NoServer> {
         let mut wait = Wait::new(self, client);
         let mut slot = wait.acquire_slot().await?;
-        let (mut routing, mut avoid) = (self.routing.clone(), Vec::new());
+        let mut routing = self.routing.clone();
+        let mut avoid = Vec::new();
         loop {
             let current = routing.borrow_and_update().clone();
             let why = match self.target(&current, client.address, &avoid) {
@@ -332,7 +333,8 @@ impl Listener {
         };
         let Candidate { name, address, .. } =
             sessions.server_of(client, fitness).and_then(named).or(best)?;
-        let (gate, is_preferred) = (routing.gate(name)?, fitness(name) == Fitness::Preferred);
+        let gate = routing.gate(name)?;
+        let is_preferred = fitness(name) == Fitness::Preferred;
         Some(Target { name: name.clone(), address: address.clone(), gate, is_preferred })
     }
 

@@ -58,7 +58,8 @@ impl<'a> Wait<'a> {
     /// Waits until the server has answered enough earlier clients; `None` if the route has changed. This takes any time while
     /// the server makes progress, as it would without a proxy.
     pub async fn for_turn(&mut self, target: &Target) -> Result<Option<Turn>, NoServer> {
-        let (listener, queue) = (self.listener, &target.gate.logins);
+        let listener = self.listener;
+        let queue = &target.gate.logins;
         self.counted = None;
         let turn = tokio::select! {
             biased;

@@ -29,7 +29,8 @@ impl From<Progress> for control::Progress {
                     Ok(success) => (success.to_string(), ""),
                     Err(error) => (error.to_string(), error.code()),
                 };
-                let (done, error) = (result.is_ok(), error.to_owned());
+                let done = result.is_ok();
+                let error = error.to_owned();
                 Self { text, finished: true, done, leader, error, ..Self::default() }
             }
         }

@@ -133,8 +133,8 @@ impl From<ProblemReport> for control::Problem {
     fn from(
         ProblemReport { code, severity, member, subject, what, remedy }: ProblemReport,
     ) -> Self {
-        let (severity, member) =
-            (Level::from(severity).name().to_owned(), member.unwrap_or_default().0);
+        let severity = Level::from(severity).name().to_owned();
+        let member = member.unwrap_or_default().0;
         Self { code: code.to_string(), severity, member, subject, what, remedy }
     }
 }

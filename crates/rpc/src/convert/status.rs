@@ -83,8 +83,8 @@ impl From<Status> for MemberStatus {
         let proxy = decode_proxy(&status);
         let typed = facts::Received::parse(&status.facts);
         let (reason, problems, waiting_commits) = decode_reported(&status, typed.as_ref());
-        let (facts, waited) =
-            (typed.unwrap_or_default(), Duration::from_millis(status.writes_wait_ms));
+        let facts = typed.unwrap_or_default();
+        let waited = Duration::from_millis(status.writes_wait_ms);
         let progress =
             CopyProgress { percent: status.progress_percent, bytes: status.progress_bytes };
         Self {

@@ -8,7 +8,8 @@ use howdah_core::status::{BackupFacts, ClusterView};
 use super::Page;
 
 pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
-    let (backups, is_configured) = (&view.state.backups, view.own.backups.is_some());
+    let backups = &view.state.backups;
+    let is_configured = view.own.backups.is_some();
     let mut gauge = |metric: &str, help: &str, value: f64| {
         page.head(metric, "gauge", help);
         if is_configured {

@@ -17,7 +17,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 impl Apply<'_> {
     pub(super) async fn carry_out_here(&self, view: &ApplyView) -> Result<u8, Failure> {
         for stage in Stage::ORDER {
-            let (status, mut code) = (self.reach().await?.status, DONE);
+            let status = self.reach().await?.status;
+            let mut code = DONE;
             match stage {
                 Stage::Join => self.admit(&view.added_members).await?,
                 Stage::Settings if !view.settings.is_empty() => {
@@ -27,7 +28,8 @@ impl Apply<'_> {
                     _ = self.provision(&stage.part_of(&self.desired.objects), false).await?
                 }
                 Stage::Removal => {
-                    let (global, removed) = (self.global, &view.removed_members);
+                    let global = self.global;
+                    let removed = &view.removed_members;
                     code = member::remove_all(global, &self.endpoints, &status, removed, false)
                         .await?;
                 }

@@ -43,7 +43,8 @@ pub(super) async fn leave(global: &Global, dir: &Path, mounted: &Release) -> Res
     if release.members().any(|name| *name == me) {
         return Ok(());
     }
-    let (began, endpoints) = (Instant::now(), client::endpoints(global)?);
+    let began = Instant::now();
+    let endpoints = client::endpoints(global)?;
     let is_member = async || {
         client::reach(&endpoints).await.is_ok_and(|it| it.status.any_member(&me).is_some())
     };
@@ -55,7 +56,8 @@ pub(super) async fn leave(global: &Global, dir: &Path, mounted: &Release) -> Res
 
 /// Fails if the leader reports that it cannot apply the values.
 pub(super) async fn wait(global: &Global, dir: &Path, mounted: &Release) -> Result<(), Failure> {
-    let (endpoints, mut last) = (client::endpoints(global)?, String::new());
+    let endpoints = client::endpoints(global)?;
+    let mut last = String::new();
     loop {
         let (source, release) = installed(dir, mounted).await?;
         let checksum = source.checksum(&[]);

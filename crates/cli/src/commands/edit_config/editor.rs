@@ -22,7 +22,8 @@ pub(super) async fn run(global: &Global, args: &ReviewArgs) -> Result<u8, Failur
     std::fs::write(&path, &original).map_err(Failure::io(path.display()))?;
     open_editor(&path)?;
     let change = async {
-        let (json, expected_version) = (super::read(&path)?.to_string(), current.version);
+        let json = super::read(&path)?.to_string();
+        let expected_version = current.version;
         let request =
             EditConfigRequest { json, replace: true, expected_version, ..Default::default() };
         super::review(global, args, request).await

@@ -67,7 +67,8 @@ impl Directory<'_> {
             .permissions(Permissions::from_mode(0o700))
             .tempdir_in(parent)
             .map_err(Failure::io(format!("cannot create a directory in {}", parent.display())))?;
-        let (scope, at) = (&self.args.scope, |name: &str| temporary.path().join(name));
+        let scope = &self.args.scope;
+        let at = |name: &str| temporary.path().join(name);
         let ca = CertificateAuthority::create(&at(PKI), scope, CA_LIFETIME).map_err(error)?;
         let identity = Identity::new(scope, Role::Admin, ADMIN).map_err(error)?;
         let wanted = CertificateRequest { identity, hosts: Vec::new(), lifetime: LIFETIME };

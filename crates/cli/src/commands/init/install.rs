@@ -54,7 +54,8 @@ impl Installation {
             return format!("{files} | ssh root@{host} {}", quoted(script));
         }
         // sudo may ask for a password, so the files cannot arrive on the input of the same session.
-        let (ssh, archive) = (quoted(&format!("{login}@{host}")), format!(".howdah-{name}.tar"));
+        let ssh = quoted(&format!("{login}@{host}"));
+        let archive = format!(".howdah-{name}.tar");
         let as_root =
             format!("trap 'rm -f {archive}' EXIT; sudo sh -c {} <{archive}", quoted(script));
         format!(
@@ -68,7 +69,8 @@ impl Installation {
         // The agent creates these directories itself.
         let dirs: Vec<&Path> =
             self.data_dir.as_deref().into_iter().chain([&*self.raft_dir]).collect();
-        let (mut steps, mut written) = (Vec::new(), parents(&dirs));
+        let mut steps = Vec::new();
+        let mut written = parents(&dirs);
         for parent in &written {
             let parent = quoted(&parent.display().to_string());
             steps.push(format!(
@@ -79,7 +81,8 @@ impl Installation {
         // Each upgrade of PostgreSQL's package would otherwise start a second server on adopted data, and its purge would
         // delete the data.
         if let Some(dir) = self.data_dir.as_deref().and_then(debian_config_dir) {
-            let (start, main) = (format!("{dir}/start.conf"), format!("{dir}/postgresql.conf"));
+            let start = format!("{dir}/start.conf");
+            let main = format!("{dir}/postgresql.conf");
             steps.push(format!("[ ! -f {main} ] || mv {main} {main}.unused"));
             steps.push(format!("[ ! -f {start} ] || echo disabled >{start}"));
         }

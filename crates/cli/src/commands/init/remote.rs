@@ -154,7 +154,8 @@ fn write_files(root: &Path, dir: &Path) -> io::Result<Vec<String>> {
     let mut lines = Vec::new();
     for entry in fs::read_dir(root.join(dir))? {
         let path = dir.join(entry?.file_name());
-        let (source, name) = (root.join(&path), quoted(&path.display().to_string()));
+        let source = root.join(&path);
+        let name = quoted(&path.display().to_string());
         if source.is_dir() {
             lines.push(format!("mkdir {name}"));
             lines.extend(write_files(root, &path)?);

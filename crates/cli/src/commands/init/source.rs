@@ -29,7 +29,8 @@ pub(super) fn of(args: &InitArgs) -> Result<Option<Source>, Failure> {
     let password = std::env::var(PASSWORD).ok().filter(|it| !it.is_empty());
     let password = password
         .ok_or_else(|| usage(format!("set the variable {PASSWORD} to the password of {user}")))?;
-    let (mut hosts, mut ports) = (Vec::new(), Vec::new());
+    let mut hosts = Vec::new();
+    let mut ports = Vec::new();
     for text in &args.standby_of {
         let (host, port) = match (host_of(text), HostPort::parse(text)) {
             (Err(_), Some(HostPort { host, port })) => (host, port),
@@ -38,7 +39,8 @@ pub(super) fn of(args: &InitArgs) -> Result<Option<Source>, Failure> {
         hosts.push(host);
         ports.push(port.to_string());
     }
-    let (user, password) = (quoted(user), quoted(password));
+    let user = quoted(user);
+    let password = quoted(password);
     let slot = args
         .standby_slot
         .as_ref()

@@ -115,7 +115,8 @@ impl NewMember {
         if member.is_witness && document["tls"]["cert"].is_string() {
             warnings.push(init::renewal_by_hand(&dir, &member.name));
         }
-        let (address, installation) = (address.to_owned(), installation(&document, &dir, &member));
+        let address = address.to_owned();
+        let installation = installation(&document, &dir, &member);
         let view = FilesView {
             dry_run: args.dry_run,
             name: member.name.clone(),
@@ -136,11 +137,13 @@ impl NewMember {
     /// The member's directory appears only when it is complete. An earlier one is kept as `.NAME.old`.
     pub fn write(&self) -> Result<(), Failure> {
         let dir = &self.installation.dir;
-        let (name, failed) = (&self.installation.member.name, || Failure::io(dir.display()));
+        let name = &self.installation.member.name;
+        let failed = || Failure::io(dir.display());
         let mut builder = tempfile::Builder::new();
         builder.prefix(".howdah-member-").permissions(Permissions::from_mode(0o700));
         let temporary = builder.tempdir_in(dir).map_err(failed())?;
-        let (home, tls) = (temporary.path().join(name), &self.document["tls"]);
+        let home = temporary.path().join(name);
+        let tls = &self.document["tls"];
         if tls["cert"].is_string() {
             self.installation.member.issue(
                 &self.scope,
@@ -152,7 +155,8 @@ impl NewMember {
         let written = files::make_dir(&home.join(TLS))
             .and_then(|()| files::write(&home.join(CONFIG), &self.text, 0o600));
         written.map_err(|why| Failure::Error(why.to_string()))?;
-        let (target, old) = (dir.join(name), dir.join(format!(".{name}.old")));
+        let target = dir.join(name);
+        let old = dir.join(format!(".{name}.old"));
         if target.exists() {
             if old.exists() {
                 fs::remove_dir_all(&old).map_err(failed())?;

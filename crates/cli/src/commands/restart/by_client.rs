@@ -28,7 +28,8 @@ pub(super) async fn run(
     first: &ClusterReport,
     sequence: &Sequence,
 ) -> Result<u8, Failure> {
-    let (client, mut worst) = (Client { format, args, endpoints }, DONE);
+    let client = Client { format, args, endpoints };
+    let mut worst = DONE;
     for (index, step) in sequence.steps.iter().enumerate() {
         let status = if index == 0 { first } else { &client.status().await? };
         let code = client.carry_out(step, status).await?;
@@ -51,7 +52,8 @@ struct Client<'a> {
 
 impl Client<'_> {
     async fn carry_out(&self, step: &Step, status: &ClusterReport) -> Result<u8, Failure> {
-        let (name, leads) = (step.member.as_str(), status.is_leader(step.member.as_str()));
+        let name = step.member.as_str();
+        let leads = status.is_leader(step.member.as_str());
         let started_at = status.member(name).and_then(|member| member.started_at);
         match step.task {
             Task::HandOver if leads => {

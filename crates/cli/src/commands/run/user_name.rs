@@ -13,7 +13,8 @@ const USERS: &str = "NSS_WRAPPER_PASSWD";
 
 /// Returns if the user has a name. Otherwise, executes this program again with nss_wrapper, which provides one.
 pub(super) fn ensure() -> Result<(), Failure> {
-    let (uid, gid) = (geteuid(), getegid());
+    let uid = geteuid();
+    let gid = getegid();
     // After an error, such as that of a directory server, the agent tries again.
     if !matches!(User::from_uid(uid), Ok(None)) {
         return Ok(());

@@ -52,7 +52,8 @@ pub(crate) struct Difference<'a> {
 
 /// The values that Howdah would write.
 fn written(config: &Config) -> BTreeMap<String, (String, SetBy)> {
-    let (pg, cluster) = (&config.postgresql, &config.bootstrap.settings);
+    let pg = &config.postgresql;
+    let cluster = &config.bootstrap.settings;
     let settings = PgSettings {
         listen: pg.listen_hosts.join(","),
         port: pg.port,
@@ -85,7 +86,8 @@ fn written(config: &Config) -> BTreeMap<String, (String, SetBy)> {
 }
 
 pub(crate) fn differences<'a>(config: &Config, running: &'a Running) -> Vec<Difference<'a>> {
-    let (written, configured) = (written(config), config.parameters());
+    let written = written(config);
+    let configured = config.parameters();
     let compare = |(name, now): (&'a String, &'a Parameter)| {
         let own = written.get(name).filter(|(_, by)| *by == SetBy::Howdah || !now.is_altered);
         let is_default = now.source == "default" || now.source == "override";
@@ -135,14 +137,13 @@ fn can_keep(name: &str, now: &Parameter, by: Option<SetBy>, running: &Running) -
 }
 
 pub(super) fn findings(config: &Config, running: &Running) -> Vec<Finding> {
-    let (mut found, mut of_howdah) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut of_howdah = Vec::new();
     for Difference { name, now, new, cause } in differences(config, running) {
         let [old, new] = [&now.value, &new].map(|it| shown_parameter(name, it));
         let key = format!("postgresql.parameters.{name}");
-        let (what, remedy) = (
-            format!("changes from `{old}` to `{new}`"),
-            format!("unless this is intended, set it to `{old}`"),
-        );
+        let what = format!("changes from `{old}` to `{new}`");
+        let remedy = format!("unless this is intended, set it to `{old}`");
         match running.slots.iter().find(|it| it.plugin.is_some() && name == "wal_level") {
             Some(slot) => {
                 let what = format!("is `{new}`, but the logical slot {} needs `{old}`", slot.name);

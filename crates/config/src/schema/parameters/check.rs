@@ -76,7 +76,8 @@ fn check_range(value: &str, row: &Row) -> Result<(), Mistake> {
         let what = format!("`{value}` is not a file mode");
         return Err((what, "write an octal number with a leading zero, such as 0640".to_owned()));
     }
-    let (min, max) = (shown(row.min, row.unit), shown(row.max, row.unit));
+    let min = shown(row.min, row.unit);
+    let max = shown(row.max, row.unit);
     let range = if number < row.min && row.max >= 2_147_483_647.0 {
         format!("at least {min}")
     } else {
@@ -164,7 +165,8 @@ pub(super) fn is_mode(row: &Row) -> bool {
 pub(super) fn as_decimal(value: &str, row: &Row) -> Option<String> {
     let value = value.trim();
     let (8, digits) = radix(value, row)? else { return None };
-    let (sign, rest) = (&value[..value.len() - digits.len()], digits.trim_start_matches('0'));
+    let sign = &value[..value.len() - digits.len()];
+    let rest = digits.trim_start_matches('0');
     rest.starts_with(|c: char| c.is_ascii_digit()).then(|| format!("{sign}{rest}"))
 }
 

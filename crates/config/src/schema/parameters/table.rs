@@ -50,7 +50,8 @@ pub(super) static TABLE: LazyLock<BTreeMap<&'static str, Vec<Row>>> = LazyLock::
 fn row(line: &'static str) -> Option<(&'static str, Row)> {
     let mut cells = line.split('\t');
     let mut cell = || cells.next();
-    let (name, versions) = (cell()?, cell()?);
+    let name = cell()?;
+    let versions = cell()?;
     let (first, last) = versions.split_once('-')?;
     let kind = match cell()? {
         "bool" => Kind::Bool,
@@ -60,7 +61,11 @@ fn row(line: &'static str) -> Option<(&'static str, Row)> {
         "enum" => Kind::Enum,
         _ => return None,
     };
-    let (unit, min, max, values, context) = (cell()?, cell()?, cell()?, cell()?, cell()?);
+    let unit = cell()?;
+    let min = cell()?;
+    let max = cell()?;
+    let values = cell()?;
+    let context = cell()?;
     let limit =
         |text: &str, none: f64| if text.is_empty() { Some(none) } else { text.parse().ok() };
     let row = Row {

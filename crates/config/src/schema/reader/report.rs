@@ -150,7 +150,8 @@ impl Report {
 
     /// Fails if an error was reported.
     pub(crate) fn into_warnings(self) -> Result<Vec<Finding>, ConfigError> {
-        let (file, (findings, warnings)) = (self.file.clone(), self.into_findings());
+        let file = self.file.clone();
+        let (findings, warnings) = self.into_findings();
         if findings.is_empty() {
             Ok(warnings)
         } else {

@@ -31,7 +31,8 @@ impl Section<'_> {
     }
 
     fn unknown(&self, entry: &Entry, known: &[&str]) {
-        let (report, place) = (self.report, &entry.place);
+        let report = self.report;
+        let place = &entry.place;
         if report.origin.get() == Origin::Patroni && self.is_of_later_patroni(entry) {
             return;
         }
@@ -64,7 +65,9 @@ impl Section<'_> {
     /// Reports a key that recent versions of Patroni evaluate. Earlier versions of Howdah have started with these, so none
     /// prevents the start.
     fn is_of_later_patroni(&self, entry: &Entry) -> bool {
-        let (report, place, path) = (self.report, &entry.place, self.path(&entry.key));
+        let report = self.report;
+        let place = &entry.place;
+        let path = self.path(&entry.key);
         let by_role =
             |role| entry.key.strip_suffix(role).filter(|_| self.path.ends_with("postgresql"));
         match ["_primary", "_replica", "_standby_leader"].into_iter().find_map(by_role) {

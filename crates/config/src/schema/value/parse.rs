@@ -38,10 +38,12 @@ pub(crate) const QUOTE_IT: &str =
 /// Finds the tags that the parser would ignore, as in `!env NAME`, and the anchors of texts that nothing uses, as in `&x y`.
 /// Both can be the beginning of a password. The text must have been parsed before.
 pub(crate) fn dropped_text(file: &Arc<Path>, text: &str) -> Vec<(Place, &'static str)> {
-    let (mut found, mut unused) = (Vec::new(), BTreeMap::new());
+    let mut found = Vec::new();
+    let mut unused = BTreeMap::new();
     for (event, span) in Parser::new_from_str(text).map_while(Result::ok) {
         let start = span.tag_start().unwrap_or(span.start);
-        let (line, column) = (start.line() as u64, start.col() as u64 + 1);
+        let line = start.line() as u64;
+        let column = start.col() as u64 + 1;
         let place = || Place::Line { file: Arc::clone(file), line, column };
         let tag = match event {
             Event::Alias { anchor_id: anchor, .. } => unused.remove(&anchor).and(None),

@@ -71,7 +71,8 @@ impl Calendar {
 impl Schedule {
     /// Reads a key of a section that has the key `time_zone`, and reports invalid values.
     pub(crate) fn read(section: &Section<'_>, key: &str) -> Option<Self> {
-        let (text, zone) = (section.text(key)?, section.value::<String>("time_zone"));
+        let text = section.text(key)?;
+        let zone = section.value::<String>("time_zone");
         check(section, key, &text);
         check(section, "time_zone", &zone);
         Self::parse(&text, &TimeZone::get(&zone).unwrap_or(TimeZone::UTC))

@@ -38,7 +38,8 @@ const RESERVED: [&str; 28] = [
 ];
 
 pub(super) fn read(backup: &Section<'_>) -> BTreeMap<String, Secret> {
-    let (section, mut options) = (backup.section("options"), BTreeMap::new());
+    let section = backup.section("options");
+    let mut options = BTreeMap::new();
     for entry in section.entries {
         let key = entry.key.as_str();
         // The name of a variable cannot contain a dash.

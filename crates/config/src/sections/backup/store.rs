@@ -51,7 +51,8 @@ impl S3Key {
 pub(super) fn read(section: &Section<'_>, written: &str) -> Option<(Store, String)> {
     let (scheme, rest) = written.split_once("://").unwrap_or(("", written));
     let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-    let (bucket, path) = (bucket.to_owned(), format!("/{}", path.trim_end_matches('/')));
+    let bucket = bucket.to_owned();
+    let path = format!("/{}", path.trim_end_matches('/'));
     let is_name = !bucket.is_empty()
         && bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
     let is_path = !path.contains(char::is_control) && !path.contains("//") && path.trim() == path;

@@ -21,8 +21,10 @@ pub(crate) fn fields(line: &str) -> Result<Vec<Field>, Mistake> {
         let remedy = "write each line as a separate item of the list";
         return error("a line must not contain a line break", remedy);
     }
-    let (mut fields, mut field) = (Vec::new(), Field::new());
-    let (mut token, mut in_quotes) = (None::<Token>, false);
+    let mut fields = Vec::new();
+    let mut field = Field::new();
+    let mut token = None::<Token>;
+    let mut in_quotes = false;
     let mut chars = line.chars().peekable();
     while let Some(c) = chars.next() {
         match c {

@@ -38,8 +38,8 @@ pub(super) fn read(section: &Section<'_>) -> Option<Allowlist> {
         match Allowed::parse(&text) {
             Some(entry) => entries.push(entry),
             None => {
-                let (what, remedy) =
-                    (format!("invalid entry `{text}`"), "write an address, a network or a name");
+                let what = format!("invalid entry `{text}`");
+                let remedy = "write an address, a network or a name";
                 section.report.error(&place, &section.path("allowlist"), what, remedy);
             }
         }

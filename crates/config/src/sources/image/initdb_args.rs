@@ -16,7 +16,8 @@ const SHORT_OPTIONS: [(&str, &str); 8] = [
 pub(super) fn options(text: &str, wal_dir: Option<&str>, place: &Place) -> Result<Value, String> {
     let mut words = shlex::split(text).ok_or("has an unmatched quote")?;
     words.extend(wal_dir.map(|dir| format!("--waldir={dir}")));
-    let (mut words, mut entries) = (words.iter().peekable(), Vec::new());
+    let mut words = words.iter().peekable();
+    let mut entries = Vec::new();
     while let Some(word) = words.next() {
         let (name, value) = split(word).ok_or_else(|| format!("unknown option `{word}`"))?;
         let value =

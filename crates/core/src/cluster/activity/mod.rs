@@ -127,7 +127,8 @@ impl Activity {
 impl ClusterState {
     /// If several activities refuse a request, the first of them gives the reason.
     pub fn activities(&self) -> impl Iterator<Item = Activity> {
-        let (upgrades, backups) = (&self.upgrades, &self.backups);
+        let upgrades = &self.upgrades;
+        let backups = &self.backups;
         let single = [
             self.is_standby_cluster().then_some(Activity::StandbyCluster),
             backups.restore().cloned().map(Activity::Restore),
@@ -153,7 +154,8 @@ impl ClusterState {
 
     /// The answer of the log, which at each feature level is that of its release. Returns the activities to cancel.
     pub(super) fn admit_to_log(&self, request: Request) -> Result<Vec<Activity>, Rejection> {
-        let (level, mut cancelled) = (self.feature_level.max(V0_4_0), Vec::new());
+        let level = self.feature_level.max(V0_4_0);
+        let mut cancelled = Vec::new();
         for activity in self.activities() {
             match activity.answer(request) {
                 Answer::Refuse { since, .. } if level >= since => return Err(activity.rejection()),

@@ -80,7 +80,9 @@ impl Apply for GrantToken {
             None if state.tokens.len() >= TOKENS_MAX => return Err(Rejection::TooManyTokens),
             None => {}
         }
-        let (at, role, by) = (token.made, token.role, token.by.clone());
+        let at = token.made;
+        let role = token.role;
+        let by = token.by.clone();
         state.tokens.insert(name.clone(), token);
         let event = EventDetail::TokenCreated { name, role, by };
         entry.record(state, at, &MemberName::default(), event);

@@ -33,7 +33,8 @@ impl Apply for BeginApply {
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
-        let (audit, changes) = (self.audit.clipped(), *self.changes);
+        let audit = self.audit.clipped();
+        let changes = *self.changes;
         if state.applying.as_ref().is_some_and(|applying| applying.audit.id == audit.id) {
             return Ok(());
         }

@@ -67,8 +67,10 @@ impl Apply for EndAudit {
         }
         let end = end.clipped();
         audit.end = Some(end.clone());
-        let (at, through) = (end.at, audit.through.clone());
-        let (who, from) = (audit.who.clone(), audit.from.clone());
+        let at = end.at;
+        let through = audit.through.clone();
+        let who = audit.who.clone();
+        let from = audit.from.clone();
         let event =
             EventDetail::OperationEnded { who, from, operation: audit.operation.clone(), end };
         entry.record(state, at, &through, event);

@@ -190,7 +190,8 @@ impl Apply for CloseElection {
         if expected.is_some_and(|expected| expected != winner) {
             return Err(Rejection::OtherWinner(winner));
         }
-        let (opened, choice) = (election.reason, choice(state, &election, &count, &winner));
+        let opened = election.reason;
+        let choice = choice(state, &election, &count, &winner);
         let reason = ChangeReason::Election { opened, choice };
         let mut change = change_of(state, ChangeKind::Election, &winner, at, reason);
         change.required_position = count.required_position;
@@ -203,7 +204,8 @@ impl Apply for CloseElection {
         change.allow_data_loss = election.allow_data_loss;
         change.synchronous &= !election.allow_data_loss;
         let ballot = &election.ballots[&winner];
-        let (incarnation, data_id) = (ballot.incarnation, ballot.data_id);
+        let incarnation = ballot.incarnation;
+        let data_id = ballot.data_id;
         adopt_history(state, &election, ballot);
         let missing_standbys = missing_votes(state, &election);
         let epoch = grant(state, winner.clone(), incarnation);

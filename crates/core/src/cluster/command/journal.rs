@@ -58,8 +58,9 @@ impl Apply for RecordOutage {
         };
         outage.steps = steps(state, &outage);
         outage.cause = cause_in_log(&outage, &changes).unwrap_or(outage.cause);
-        let (ended, leader, cause) =
-            (outage.ended(), outage.to.leader.clone(), outage.cause.clone());
+        let ended = outage.ended();
+        let leader = outage.to.leader.clone();
+        let cause = outage.cause.clone();
         let former = outage.from.leader.clone();
         entry.record(
             state,
@@ -108,7 +109,8 @@ fn loss(change: &Change) -> OutageLoss {
 /// The events of the changes of leader, and those of other kinds that occurred during the outage.
 fn steps(state: &ClusterState, outage: &Outage) -> Vec<Event> {
     use EventKind as K;
-    let (from, to) = (outage.from.epoch, outage.to.epoch);
+    let from = outage.from.epoch;
+    let to = outage.to.epoch;
     let is_during = |at: WallTime| {
         outage.began.0.saturating_sub(CLOCK_ERROR_MS) <= at.0
             && at.0 <= outage.ended().0.saturating_add(CLOCK_ERROR_MS)

@@ -124,9 +124,11 @@ fn begin_with(
 }
 
 fn remove_setting(state: &mut ClusterState, by: String, at: WallTime) {
-    let (old, epoch) = (state.settings.clone(), state.epoch());
+    let old = state.settings.clone();
+    let epoch = state.epoch();
     state.settings.standby_cluster = None;
-    let (history, settings) = (&mut state.settings_history, state.settings.clone());
+    let history = &mut state.settings_history;
+    let settings = state.settings.clone();
     // No standby cluster has permanent slots, so the first leader creates them.
     let logical = settings.slots.iter().filter(|(_, slot)| slot.is_logical());
     history.slots.extend(logical.map(|(name, _)| (name.clone(), SlotState::Awaited)));

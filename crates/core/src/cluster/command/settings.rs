@@ -50,8 +50,8 @@ impl Apply for ChangeSettings {
         }
         clip(&mut by);
         clip(&mut keys);
-        let (old, epoch) =
-            (std::mem::replace(&mut state.settings, settings.clone()), state.epoch());
+        let old = std::mem::replace(&mut state.settings, settings.clone());
+        let epoch = state.epoch();
         if state.feature_level >= V0_3_0 {
             let members = state.members.keys().cloned().collect();
             state.settings_history.note_slots([&old, &settings], &members);

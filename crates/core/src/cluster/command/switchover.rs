@@ -140,7 +140,8 @@ impl Apply for TransferLease {
         // Only a position on the source's own timeline is comparable.
         let reach = verdict.reach.filter(|reach| reach.epoch == epoch).unwrap_or_default();
         if reach.lsn < shutdown_lsn {
-            let (reached, wanted) = (reach.lsn, shutdown_lsn);
+            let reached = reach.lsn;
+            let wanted = shutdown_lsn;
             return Err(Rejection::Behind { to, reached, wanted });
         }
         verdict.chosen = true;

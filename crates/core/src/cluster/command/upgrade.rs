@@ -82,7 +82,8 @@ impl Apply for AdvanceUpgrade {
         let Self { id, change, at } = self;
         let (member, event) = match change {
             UpgradeChange::Request { epoch, plan } => {
-                let (to, requested) = (plan.to, request(state, id, epoch, plan)?);
+                let to = plan.to;
+                let requested = request(state, id, epoch, plan)?;
                 state.requested.upgrade = (state.feature_level >= V0_5_0).then_some((to, at));
                 requested
             }
@@ -169,7 +170,8 @@ fn request(state: &mut ClusterState, id: u64, epoch: Epoch, plan: UpgradePlan) -
         .filter(|name| state.is_at_leaders_site(name))
         .count()
         .min(state.settings.sync_policy().count.max(1));
-    let (bundle, answers) = (None, BTreeMap::new());
+    let bundle = None;
+    let answers = BTreeMap::new();
     state.upgrades.begun = id;
     state.upgrades.attempt =
         Some(Attempt { id, epoch, plan: plan.clone(), needed, bundle, answers });
@@ -229,7 +231,8 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     state.record_change(change);
 
     let way_back = if attempt.plan.keeper.is_some() { WayBack::Open } else { WayBack::Closed };
-    let (plan, is_analyzed) = (attempt.plan, false);
+    let plan = attempt.plan;
+    let is_analyzed = false;
     (state.upgrades.attempt, state.requested.upgrade) = (None, None);
     state.upgrades.last =
         Some(Upgraded { id, plan, at, bundle, ready, previous, way_back, is_analyzed });
@@ -251,8 +254,8 @@ fn record_quorum(
         complete.iter().filter(|it| it.member != *leader).cloned().collect();
     let is_wanted = state.settings.synchronous_mode != Mode::Off && safety_rules().upgrade_quorum;
     if is_wanted && !voters.is_empty() {
-        let (generation, elections) =
-            (state.sync.generation(), ElectionQuorum { votes: 1, voters });
+        let generation = state.sync.generation();
+        let elections = ElectionQuorum { votes: 1, voters };
         state.sync =
             SyncState::Sync(SyncRecord { epoch: attempt.epoch, complete, generation, elections });
     }
@@ -290,7 +293,8 @@ fn finish(state: &mut ClusterState, id: u64) -> Applied {
 fn begin_undo(state: &mut ClusterState, id: u64) -> Applied {
     check_is_next(state, id)?;
     let (last, keeper) = state.upgrades.way_back().ok_or(NO_WAY_BACK)?;
-    let (to, keeper) = (last.plan.from, keeper.clone());
+    let to = last.plan.from;
+    let keeper = keeper.clone();
     if !state.members.contains_key(&keeper) {
         return Err(Rejection::UnknownMember(keeper));
     }
@@ -310,11 +314,13 @@ fn complete_undo(
     let fenced_before = state.upgrades.undoing.clone().filter(|_| state.upgrades.begun == id);
     let fenced_before = fenced_before.ok_or(OUTDATED)?;
     let (last, keeper) = state.upgrades.way_back().ok_or(NO_WAY_BACK)?;
-    let (last, keeper) = (last.clone(), keeper.clone());
+    let last = last.clone();
+    let keeper = keeper.clone();
     if state.held().is_some() && safety_rules().undo_after_release {
         return Err(Rejection::Backup(BackupConflict::LeaseHeld));
     }
-    let (to, end) = (last.plan.from, last.bundle.old_end);
+    let to = last.plan.from;
+    let end = last.bundle.old_end;
     let mut change =
         change_of(state, ChangeKind::UpgradeUndo, &keeper, at, ChangeReason::Undo { to });
     (change.allow_data_loss, change.synchronous, change.former_wal_lsn) = (true, false, end);

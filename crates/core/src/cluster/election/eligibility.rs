@@ -368,7 +368,8 @@ impl Requirement {
     }
 
     fn unmet_by_ballot(self, state: &ClusterState, ballot: &Ballot) -> Option<Ineligible> {
-        let (end, history) = (ballot.position, &ballot.history);
+        let end = ballot.position;
+        let history = &ballot.history;
         match self {
             Self::PassesOwnChecks => ballot.ineligible.clone(),
             Self::DidNotFailInLastLease => {

@@ -104,7 +104,8 @@ impl Fetch {
         present: &Count,
         are_conclusive: bool,
     ) -> bool {
-        let (own, reach) = (&open.ballots[&self.candidate], state.timelines.reach(self.to, &[]));
+        let own = &open.ballots[&self.candidate];
+        let reach = state.timelines.reach(self.to, &[]);
         let is_better_than = |winner: &Verdict| {
             let ballot = &open.ballots[&winner.member];
             let saves_commits = !are_conclusive && reach > winner.reach;

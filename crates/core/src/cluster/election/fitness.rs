@@ -158,7 +158,8 @@ impl ClusterState {
     /// Adds the findings to the `configured` tags of a member. What is unknown stays as it is recorded. A standby that is not
     /// fit serves no readers.
     pub fn tags_with(&self, member: &MemberName, configured: Tags, findings: &Findings) -> Tags {
-        let (mut tags, recorded) = (configured, self.members.get(member));
+        let mut tags = configured;
+        let recorded = self.members.get(member);
         for kind in Unfit::ALL.into_iter().filter(|kind| self.feature_level >= kind.level()) {
             let known = findings.0.get(&kind).cloned();
             let value = known.unwrap_or_else(|| recorded?.tags.other.get(kind.tag()).cloned());

@@ -121,7 +121,8 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         tally.reconsider(|member, ballot| accepted_by_operator(state, election, member, ballot));
         result = tally.result();
     }
-    let (mut verdicts, (required_position, winner)) = (tally.verdicts, result);
+    let mut verdicts = tally.verdicts;
+    let (required_position, winner) = result;
     for verdict in &mut verdicts {
         verdict.chosen = winner.as_ref().ok() == Some(&verdict.member);
     }
@@ -249,7 +250,8 @@ impl Tally<'_> {
 
     /// How much of the cluster's history the member has. For diverged data, this is the fork point.
     fn shared(&self, verdict: &Verdict) -> Option<LogPosition> {
-        let (timelines, ballot) = (&self.state.timelines, &self.election.ballots[&verdict.member]);
+        let timelines = &self.state.timelines;
+        let ballot = &self.election.ballots[&verdict.member];
         let fork = timelines.diverges_at(verdict.position, &ballot.history);
         let fork = fork.filter(|_| self.gives_up_timelines());
         fork.map_or(verdict.reach, |fork| timelines.reach(fork, &[]))
@@ -258,7 +260,8 @@ impl Tally<'_> {
     /// In a recovery: the position of a survivor that has followed a later leader than the log knows. It has all commits
     /// that the lost majority has kept.
     fn beyond_log(&self, verdict: &Verdict) -> Option<Position> {
-        let (state, ballot) = (self.state, &self.election.ballots[&verdict.member]);
+        let state = self.state;
+        let ballot = &self.election.ballots[&verdict.member];
         let is_later = state.timelines.recorded.keys().all(|it| *it < ballot.position.timeline);
         let is_by_hand = matches!(ballot.ineligible, Some(Ineligible::UnknownTimeline(_)));
         let applies = state.feature_level >= V0_4_0 && state.is_recovery_candidate(&verdict.member);
@@ -323,8 +326,9 @@ impl Tally<'_> {
         if let Some(Verdict { member, ineligible, reach, .. }) =
             latest.max_by_key(|it| self.beyond_log(it))
         {
-            let (member, required, why) =
-                (member.clone(), reach.unwrap_or_default(), ineligible.clone());
+            let member = member.clone();
+            let required = reach.unwrap_or_default();
+            let why = ineligible.clone();
             return Err(Rejection::PositionNotReached { member, required, why });
         }
         if best.reach >= required || self.beyond_log(best).is_some() {
@@ -338,7 +342,8 @@ impl Tally<'_> {
         let required = required.unwrap_or_default();
         Err(match holders.clone().find(is_exact).or_else(|| holders.next()) {
             Some(Verdict { member, ineligible, .. }) => {
-                let (member, why) = (member.clone(), ineligible.clone());
+                let member = member.clone();
+                let why = ineligible.clone();
                 Rejection::PositionNotReached { member, required, why }
             }
             None => Rejection::AcknowledgedMissing(required),
@@ -425,7 +430,8 @@ pub(crate) fn before_promotion_by_hand(
     state: &ClusterState,
     ballot: &Ballot,
 ) -> Option<(Ballot, Timeline)> {
-    let (mut position, mut history) = (ballot.position, ballot.history.clone());
+    let mut position = ballot.position;
+    let mut history = ballot.history.clone();
     let promoted_to = match ballot.ineligible {
         Some(Ineligible::UnknownTimeline(timeline)) => timeline,
         None if !state.timelines.is_known(position.timeline) => position.timeline,

@@ -50,7 +50,8 @@ fn need(view: &View<'_>, open: &Election, count: &Count) -> Option<Need> {
     if closing::is_conclusive(view, open) {
         return None;
     }
-    let (state, end) = (view.state, open.ballots[winner].position);
+    let state = view.state;
+    let end = open.ballots[winner].position;
     let is_known_to_have_more = state.archived_anywhere().is_some_and(|next| next.lsn > end.lsn);
     // The leader records a segment after it has stored it, and cannot do so if it is cut off.
     let lacks_leader = open.former.as_ref().is_some_and(|name| !open.ballots.contains_key(name));

@@ -93,7 +93,8 @@ fn confirmed_choice(view: &View<'_>) -> Result<MemberName, Reason> {
 /// name. The error says why none can be chosen now.
 fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
     let members = &view.state.members;
-    let (known, expected) = (view.state.all_members().count(), view.agent.members_expected);
+    let known = view.state.all_members().count();
+    let expected = view.agent.members_expected;
     let too_few = Reason::BootstrapAwaitsMembers { known, expected };
     // After `howdah adopt`, the state names all members.
     if known < expected && view.state.recovery.is_none() {

@@ -9,7 +9,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Adds a checkpoint to the decision, if one is due.
 pub(super) fn add_if_due(view: &View<'_>, mut decision: Decision) -> Decision {
-    let (local, checkpoints) = (&view.local, &view.local.checkpoints);
+    let local = &view.local;
+    let checkpoints = &view.local.checkpoints;
     // It shortens the shutdown.
     let precedes_restart = local.restart && checkpoints.rounds.is_empty();
     // Rewinds and copies wait for the first one.

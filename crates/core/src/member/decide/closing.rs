@@ -103,7 +103,8 @@ fn silent_partner<'a>(view: &View<'a>) -> Option<&'a MemberName> {
 /// that has caught up with a leader since its start rules this out. If neither this agent nor one at the other site has done so,
 /// the election waits until each server at the other site has answered, because any of them could lead the recovered cluster.
 fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
-    let (state, voters) = (view.state, &view.state.membership.voters);
+    let state = view.state;
+    let voters = &view.state.membership.voters;
     let has_majority_at = |member: &&MemberName| {
         voters.iter().filter(|name| state.are_at_same_site(name, member)).count() * 2 > voters.len()
     };
@@ -211,7 +212,8 @@ fn awaited_for_its_wal<'a>(
     if is_conclusive(view, open) || !safety_rules().best_data {
         return None;
     }
-    let (state, window) = (view.state, view.timings.window);
+    let state = view.state;
+    let window = view.timings.window;
     let best = count.verdicts.iter().find(|verdict| verdict.chosen)?.reach;
     let patience = |peer: &PeerView, is_former: bool| {
         let start_limit = Duration::from_millis(state.settings.primary_start_timeout_ms);

@@ -23,7 +23,8 @@ pub(super) fn must_not_run(view: &View<'_>) -> bool {
 
 /// Of two voters, the other one has no majority either.
 fn lacks_majority(view: &View<'_>) -> bool {
-    let (voters, limit) = (&view.state.membership.voters, view.timings.status_valid);
+    let voters = &view.state.membership.voters;
+    let limit = view.timings.status_valid;
     let may_be_reachable = |name: &&_| match view.peers.get(*name) {
         _ if **name == view.me => true,
         // Decisions do not know the status of a witness, which may be waiting for this member's ballot.

@@ -155,7 +155,8 @@ fn choose(view: &View<'_>, open: &Election, count: &Count, offers: &[Offer<'_>])
 
 /// PostgreSQL continues to run while the WAL arrives, so a fetch that is given up does not delay its promotion.
 pub(super) fn carry_out(view: &View<'_>, open: &Election, fetch: Fetch, need: Need) -> Decision {
-    let (local, reason) = (&view.local, Reason::AwaitsWal { fetch: Box::new(fetch.clone()), need });
+    let local = &view.local;
+    let reason = Reason::AwaitsWal { fetch: Box::new(fetch.clone()), need };
     if !matches!(local.pg, PgView::Running(_)) {
         return Decision::wait(reason);
     }

@@ -188,7 +188,8 @@ fn running(
     if view.local.reinit {
         return clone(view, Reason::ClonesOnRequest);
     }
-    let (leader, source) = (record.holder.clone(), source::of_wal(view, pg));
+    let leader = record.holder.clone();
+    let source = source::of_wal(view, pg);
     if pg.following == Some((leader.clone(), record.epoch)) && pg.source == source {
         return following(view, data, pg, record);
     }

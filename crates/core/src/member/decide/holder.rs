@@ -59,7 +59,8 @@ fn promote(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     if failures_since_election(view, Job::Promote) > 0 {
         // Kill PostgreSQL instead of shutting it down: a hanging replay does not react to a shutdown, and no client is
         // connected.
-        let (epoch, reason) = (record.epoch, ReleaseReason::PromotionFailed);
+        let epoch = record.epoch;
+        let reason = ReleaseReason::PromotionFailed;
         return Decision::act(Action::Kill, Reason::GivesUpLease { epoch, reason });
     }
     if let Some(decision) = diverged(view, record) {
@@ -221,7 +222,8 @@ fn step_down(
 
 fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     if pg.timeline != record.reserved {
-        let (started, reserved) = (pg.timeline, record.reserved);
+        let started = pg.timeline;
+        let reserved = record.reserved;
         return Decision::act(Action::Kill, Reason::WrongTimeline { started, reserved });
     }
     if view.state.timelines.recorded_by(record.epoch).is_none() {

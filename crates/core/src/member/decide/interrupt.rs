@@ -23,7 +23,8 @@ pub(super) fn decide(view: &View<'_>, job: Job) -> Decision {
 fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
     // Most starts end within this time, and a clean shutdown can follow.
     let moment = view.timings.start_grace;
-    let (stopping, since) = (view.agent.stopping != Stopping::No, view.agent.stopping_since);
+    let stopping = view.agent.stopping != Stopping::No;
+    let since = view.agent.stopping_since;
     match job {
         Job::Start
         | Job::StartInPlace

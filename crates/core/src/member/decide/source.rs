@@ -44,7 +44,8 @@ pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
 /// The standbys that can spare the leader a copy: those with the tag and, to spare the link between two sites, those at this
 /// member's site. If the leader has a damaged page, any fit standby is the better source.
 fn copy_sources<'a>(view: &View<'a>) -> impl Iterator<Item = &'a MemberName> {
-    let (state, is_remote) = (view.state, !view.state.is_at_leaders_site(&view.me));
+    let state = view.state;
+    let is_remote = !view.state.is_at_leaders_site(&view.me);
     let takes_any = is_remote || state.leader_has(Unfit::DamagedPages);
     let others = state.members.iter().filter(|(name, _)| **name != view.me && state.is_fit(name));
     others
@@ -83,7 +84,8 @@ fn may_copy_standby(view: &View<'_>) -> bool {
 }
 
 pub(super) fn standby_to_copy<'a>(view: &View<'a>) -> Option<&'a MemberName> {
-    let (state, upstreams) = (view.state, cascade::upstreams(view.state, &view.me));
+    let state = view.state;
+    let upstreams = cascade::upstreams(view.state, &view.me);
     let usable = copy_sources(view).filter(|name| {
         let is_up_to_date =
             |status| cascade::is_up_to_date(state, &state.members[*name].tags, status);

@@ -69,7 +69,9 @@ pub(super) fn begin(
     if pending(view, record) == Some(&to) {
         return advance(view, record, pg, &to, reason);
     }
-    let (epoch, from, at) = (record.epoch, view.me.clone(), WallTime::default());
+    let epoch = record.epoch;
+    let from = view.me.clone();
+    let at = WallTime::default();
     let command = Command::from(RequestSwitchover { epoch, from, to, at });
     Decision::act(Action::Propose(Box::new(command)), reason)
 }

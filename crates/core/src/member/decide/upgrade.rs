@@ -62,7 +62,8 @@ fn serves(view: &View<'_>) -> bool {
 /// without the commits since then (rule U2). `None` lets it serve as usual.
 pub(super) fn as_leader(view: &View<'_>) -> Option<Decision> {
     let attempt = view.state.upgrades.attempt.as_ref().filter(|_| view.own_lease().is_some())?;
-    let (id, work) = (attempt.id, &view.local.upgrade);
+    let id = attempt.id;
+    let work = &view.local.upgrade;
     if let Some(cause) = why_cancelled(view, attempt) {
         return Some(cancel(id, cause));
     }
@@ -189,7 +190,8 @@ fn obstacle(view: &View<'_>, bundle: &Bundle) -> Option<Diagnostic> {
 pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
     let upgrades = &view.state.upgrades;
     let (last, keeper) = upgrades.way_back().filter(|_| upgrades.undoing.is_some())?;
-    let (id, work) = (upgrades.begun, &view.local.upgrade);
+    let id = upgrades.begun;
+    let work = &view.local.upgrade;
     let limit = work.since.max(view.lease.record_seen) + view.timings.keeper_silence;
     if view.now >= limit && view.state.held().is_none() {
         return Some(cancel(id, UpgradeFailure::KeeperSilent(keeper.clone())));
@@ -264,7 +266,8 @@ fn may_copy(view: &View<'_>) -> bool {
 }
 
 fn use_own_data(view: &View<'_>, last: &Upgraded, data: &ClusterData) -> Option<Decision> {
-    let (epoch, is_keeper) = (view.state.epoch(), last.plan.keeper.as_ref() == Some(&view.me));
+    let epoch = view.state.epoch();
+    let is_keeper = last.plan.keeper.as_ref() == Some(&view.me);
     if last.way_back == WayBack::Taken {
         return is_keeper.then(|| act(view, last.id, UpgradeAction::SwapBack { epoch }, Job::Swap));
     }

@@ -173,7 +173,8 @@ fn more_databases(count: usize) -> String {
 
 /// The usual starting values for a dedicated server.
 fn memory_options(memory_mb: u64) -> String {
-    let (buffers, maintenance) = (memory_mb / 4, (memory_mb / 32).min(1024));
+    let buffers = memory_mb / 4;
+    let maintenance = (memory_mb / 32).min(1024);
     format!(
         "-p shared_buffers={buffers}MB -p effective_cache_size={}MB -p maintenance_work_mem={maintenance}MB",
         3 * buffers

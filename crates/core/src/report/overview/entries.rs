@@ -69,7 +69,8 @@ fn stops_writes(operation: &Operation) -> bool {
 /// A change of leader in a few words, with its cause. `None` for other events.
 pub fn headline(state: &ClusterState, event: &Event) -> Option<String> {
     let change = state.changes.iter().rfind(|change| change.epoch == event.epoch)?;
-    let (title, former) = (title(change), change.from.as_ref()?);
+    let title = title(change);
+    let former = change.from.as_ref()?;
     let released = || {
         state
             .events
@@ -96,7 +97,8 @@ pub fn headline(state: &ClusterState, event: &Event) -> Option<String> {
 }
 
 fn title(change: &Change) -> String {
-    let (from, to) = (change.from.clone().unwrap_or_default(), &change.to);
+    let from = change.from.clone().unwrap_or_default();
+    let to = &change.to;
     match change.kind {
         ChangeKind::Bootstrap => format!("Cluster initialized on {to}"),
         ChangeKind::Election if from == *to => format!("{to} elected again"),
@@ -163,7 +165,8 @@ fn of_change(state: &ClusterState, change: &Change) -> Entry {
 /// `None` for events that are steps of other entries, or that only the protocol needs.
 fn of_event(state: &ClusterState, event: &Event) -> Option<Entry> {
     use EventDetail as E;
-    let (member, user) = (&event.member, |is_kind| requested_by(state, event.at, is_kind));
+    let member = &event.member;
+    let user = |is_kind| requested_by(state, event.at, is_kind);
     let (what, by) = match &event.detail {
         E::MaintenanceMode { on: true } => {
             ("maintenance mode turned on".to_owned(), user(|command| *command == Operation::Pause))
@@ -212,7 +215,7 @@ fn of_event(state: &ClusterState, event: &Event) -> Option<Entry> {
             (is_shown.then(|| event.text())?, String::new())
         }
     };
-    let (id, text) =
-        (format!("event-{}-{}", event.index, event.detail.kind()), text(state, &what, Some(event)));
+    let id = format!("event-{}-{}", event.index, event.detail.kind());
+    let text = text(state, &what, Some(event));
     Some(Entry { id, at: event.at, text, by: plain(&by), ..Entry::default() })
 }

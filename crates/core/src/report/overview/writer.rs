@@ -43,7 +43,8 @@ impl ClusterView<'_> {
     /// What the web page and `howdah top` show. It explains how the leader of `epoch` was chosen, or the present leader if
     /// `epoch` is 0.
     pub fn overview(&self, now: WallTime, epoch: Epoch) -> Overview {
-        let (state, report) = (self.state, self.report_at(now));
+        let state = self.state;
+        let report = self.report_at(now);
         let terms = terms(state, now);
         let since = terms.first().map_or(now, |term| term.from);
         let outages =
@@ -152,21 +153,24 @@ impl ClusterView<'_> {
     }
 
     fn safeguards(&self, now: WallTime) -> Vec<Fact> {
-        let (backups, mut facts) = (&self.state.backups, Vec::new());
+        let backups = &self.state.backups;
+        let mut facts = Vec::new();
         let ago = |at: WallTime| format!("{} ago", duration(now.since(at)));
         let last = |task: &Task| match backups.results_of(task).next() {
             None => ("none yet".to_owned(), Level::Ok),
             Some(ended) => match &ended.result {
                 Err(why) => (format!("failed {}: {why}", ago(ended.at)), Level::Warning),
                 Ok(Done::BackedUp { stored_bytes, .. }) => {
-                    let (size, runner) = (size(*stored_bytes), &ended.run.runner);
+                    let size = size(*stored_bytes);
+                    let runner = &ended.run.runner;
                     (format!("{}, {size}, taken on {runner}", ago(ended.at)), Level::Ok)
                 }
                 Ok(_) => (format!("passed {}", ago(ended.at)), Level::Ok),
             },
         };
         if let Some(archive) = backups.foremost() {
-            let (backup, drill) = (last(&BACKUP), last(&Task::Drill));
+            let backup = last(&BACKUP);
+            let drill = last(&Task::Drill);
             facts.push(fact("Last backup", backup.0, backup.1));
             facts.extend(backups.running.as_ref().map(|run| {
                 fact(
@@ -242,7 +246,8 @@ fn facts(report: &ClusterReport) -> Vec<String> {
 }
 
 fn terms(state: &ClusterState, now: WallTime) -> Vec<TermSpan> {
-    let (oldest, mut end) = (WallTime(now.0.saturating_sub(HISTORY_MS)), now);
+    let oldest = WallTime(now.0.saturating_sub(HISTORY_MS));
+    let mut end = now;
     let mut terms = Vec::new();
     for change in state.changes.iter().rev().take(MAX_TERMS) {
         let from = change.at.clamp(oldest.min(end), end);

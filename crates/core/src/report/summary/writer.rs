@@ -218,7 +218,8 @@ impl Writer<'_> {
     }
 
     fn tenure(&self) -> String {
-        let (leader, changes) = (self.leader(), &self.view.state.changes);
+        let leader = self.leader();
+        let changes = &self.view.state.changes;
         match changes.iter().rev().take_while(|change| change.to == leader).last() {
             Some(first) => format!("{leader} has been the leader for {}.", self.since(first.at)),
             None => format!("{leader} is the leader."),
@@ -260,11 +261,14 @@ impl Writer<'_> {
     }
 
     fn no_majority(&self) -> Parts {
-        let (me, voters) = (&self.report.answered_by, self.report.voters);
+        let me = &self.report.answered_by;
+        let voters = self.report.voters;
         let silent =
             self.report.all_members().filter(|member| member.state == MemberState::Unreachable);
         let silent: Vec<_> = silent.map(|member| member.name.clone()).collect();
-        let (reached, total, needed) = (voters.reachable, voters.total, voters.total / 2 + 1);
+        let reached = voters.reachable;
+        let total = voters.total;
+        let needed = voters.total / 2 + 1;
         parts(
             format!("{NO_WRITES}{}, according to {me}", self.outage()),
             vec![format!("{me} can reach {reached} of {total} voters; a leader needs {needed}.")],

@@ -132,7 +132,8 @@ impl Action {
                 .map_err(|it| it.message().to_owned())
         };
         let result = begun.await.map(|task| format!("{} has begun the {}", task.member, task.what));
-        let (done, text) = (result.is_ok(), result.unwrap_or_else(|why| why));
+        let done = result.is_ok();
+        let text = result.unwrap_or_else(|why| why);
         Progress { text, finished: true, done, ..Progress::default() }
     }
 }

@@ -92,7 +92,8 @@ impl Action {
 
     /// The title, the effect and the command.
     fn texts(&self, node: &NodeHandle) -> (String, &'static str, String) {
-        let (name, member) = (self.name, &self.member);
+        let name = self.name;
+        let member = &self.member;
         let leads = node.state().held().is_some_and(|record| record.holder.0 == *member);
         let (title, effect) = match self.kind {
             Kind::Switchover => {
@@ -141,7 +142,8 @@ impl Action {
     }
 
     fn checks(&self, node: &NodeHandle, view: &ClusterView<'_>) -> Vec<Line> {
-        let (majority, state) = (line(&view.has_majority()), view.state);
+        let majority = line(&view.has_majority());
+        let state = view.state;
         let unknown = OperationError::NoSuchMember { member: self.member.clone() };
         let exists = condition(
             "the member exists",

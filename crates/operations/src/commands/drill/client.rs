@@ -41,7 +41,8 @@ pub(super) struct Client {
 
 impl Client {
     pub fn start(node: Arc<NodeHandle>, postgres: Arc<LocalPostgres>) -> Self {
-        let ((sender, results), mut task) = (watch::channel(Results::default()), JoinSet::new());
+        let (sender, results) = watch::channel(Results::default());
+        let mut task = JoinSet::new();
         task.spawn(async move {
             loop {
                 let term = node.until(serving).await;

@@ -124,7 +124,9 @@ async fn read(
     (state, lowest): (&ClusterState, Option<Position>),
     stores: Vec<&BackupConfig>,
 ) -> (Vec<Archived>, Vec<String>) {
-    let (mut pending, mut archives, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+    let mut pending = Vec::new();
+    let mut archives = Vec::new();
+    let mut warnings = Vec::new();
     for config in &stores {
         pending.push(Archived::read(node, config, (state, lowest)));
     }

@@ -40,7 +40,8 @@ impl Perform for RecoverRequest {
                 howdah_core::cluster::standby_cluster::StandbyRefusal::NeedsAdoption,
             ));
         }
-        let (me, keeps) = (&run.node.me, self.keep == run.node.me.0);
+        let me = &run.node.me;
+        let keeps = self.keep == run.node.me.0;
         let refusal = match run.node.log.apart() {
             Some(Apart::Stopped(rival)) if rival.has_dismissed_us => {
                 MembershipRefusal::Dismissed(me.clone())
@@ -100,10 +101,12 @@ async fn found_group(
     if request.dry_run {
         return Ok(response);
     }
-    let (who, lost) = (run.caller.name(), list(&plan.lost));
+    let who = run.caller.name();
+    let lost = list(&plan.lost);
     tracing::warn!(%who, from = %run.caller.address(), %lost, "received command: {}", Operation::Recover);
     let group = survey.newest.new_group(node.me.clone(), node.log.status().node_id, clock::wall());
-    let (mut state, mut index) = (survey.newest.state.recovered(&plan, &group), group.index());
+    let mut state = survey.newest.state.recovered(&plan, &group);
+    let mut index = group.index();
     for command in first_commands(run, &state, request.allow_async, group.now) {
         index += 1;
         state.apply(index, command);
@@ -119,7 +122,8 @@ async fn overrule(
     group: ClusterId,
     other_side: String,
 ) -> Result<RecoverResponse, OperationError> {
-    let (state, at) = (run.node.state(), clock::wall());
+    let state = run.node.state();
+    let at = clock::wall();
     if !request.dry_run {
         let mut commands = first_commands(run, &state, false, at);
         commands.insert(1, Overrule { group, at }.into());
@@ -182,13 +186,17 @@ fn first_commands(
     allow_async: bool,
     at: WallTime,
 ) -> Vec<Command> {
-    let (id, who, from) = (rand::random(), run.caller.name(), run.caller.address());
-    let (through, operation) = (run.node.me.clone(), Operation::Recover);
+    let id = rand::random();
+    let who = run.caller.name();
+    let from = run.caller.address();
+    let through = run.node.me.clone();
+    let operation = Operation::Recover;
     let audit = Audit { id, at, who: who.clone(), from, through, operation, end: None };
     let mut commands = vec![BeginAudit { audit, is_of_chart: false }.into()];
     if allow_async && state.settings.is_strict() {
         let settings = Settings { synchronous_mode_strict: false, ..state.settings.clone() };
-        let (seen, keys) = (state.settings_history.version(), "synchronous_mode_strict".to_owned());
+        let seen = state.settings_history.version();
+        let keys = "synchronous_mode_strict".to_owned();
         commands.push(ChangeSettings { seen, settings, keys, by: who, at }.into());
     }
     commands.push(EndAudit { id, end: AuditEnd::new(at, Ok(Success::Recovered)) }.into());

@@ -54,7 +54,8 @@ pub fn start(
     caller: &Caller,
     request: UpgradeRequest,
 ) -> Result<BoxStream<'static, Progress>, Status> {
-    let (node, state) = (local.node.clone(), local.node.state());
+    let node = local.node.clone();
+    let state = local.node.state();
     let steps = |receiver| ReceiverStream::new(receiver).boxed();
     let ended =
         |result| futures::stream::iter([Progress::Ended(Ending { result, leader: None })]).boxed();
@@ -144,8 +145,9 @@ impl Perform for Upgrade {
         if run.client_is_gone() {
             return Err(OperationError::ClientDisconnected);
         }
-        let (id, epoch, events) =
-            (before.upgrades.begun + 1, before.epoch(), EventReporter::new(run));
+        let id = before.upgrades.begun + 1;
+        let epoch = before.epoch();
+        let events = EventReporter::new(run);
         run.apply(AdvanceUpgrade::new(id, UpgradeChange::Request { epoch, plan: examined.plan }))
             .await?;
         let success = follow(run, id, events).await?;
@@ -173,12 +175,14 @@ impl Perform for Watch {
 
 /// Reports the events until the attempt `id` has ended, and a leader accepts writes.
 async fn follow(run: &Run, id: u64, mut events: EventReporter<'_>) -> Outcome {
-    let (mut paused_at, mut failure) = (None, None);
+    let mut paused_at = None;
+    let mut failure = None;
     let look = |view: &ClusterView<'_>| {
         events.report_if(view, |it| {
             matches!(it.detail, EventDetail::Upgrade(_) | EventDetail::LeaderElected { .. })
         });
-        let (state, is_serving) = (view.state, view.why_not_serving().is_none());
+        let state = view.state;
+        let is_serving = view.why_not_serving().is_none();
         let is_running = state.upgrades.begun == id && state.upgrades.is_running();
         let holds = view
             .leader()

@@ -50,7 +50,8 @@ impl Examined {
     }
 
     async fn run(&mut self, local: &Local, request: &UpgradeRequest) -> Option<()> {
-        let (state, to) = (local.node.state(), self.plan.to);
+        let state = local.node.state();
+        let to = self.plan.to;
         self.add(local.node.with_view(|view| view.health_checks(Request::Upgrade)))?;
         let leader = &state.held()?.holder;
         let survey: Survey = self.answered(
@@ -152,8 +153,8 @@ fn other_formats(all: &AllFindings, leader: &MemberName) -> Vec<String> {
 
 fn installed(all: &AllFindings, survey: &Survey) -> String {
     let versions: std::collections::BTreeSet<&str> = all.values().map(|it| &*it.version).collect();
-    let (versions, extensions) =
-        (Vec::from_iter(versions).join(" or "), survey.needs.extensions.len());
+    let versions = Vec::from_iter(versions).join(" or ");
+    let extensions = survey.needs.extensions.len();
     format!("PostgreSQL {versions} on {}; extensions: {extensions}", list(all.keys()))
 }
 
@@ -200,7 +201,8 @@ fn keeper(
     let keeper = match able.iter().find(|(name, _)| name.0 == wanted) {
         Some((name, findings)) if fits(findings) => Some(*name),
         Some((name, findings)) => {
-            let (needed, free) = (size(findings.data_bytes), size(findings.free_bytes));
+            let needed = size(findings.data_bytes);
+            let free = size(findings.free_bytes);
             return Err(format!(
                 "{name} lacks room for a second copy of the data ({needed}; {free} are free); make room, or use --keep-old {NO_KEEPER}"
             ));
@@ -278,8 +280,8 @@ fn way_back(state: &ClusterState, all: &AllFindings, keeper: Option<&MemberName>
 }
 
 fn rehearsed(survey: &Survey, rehearsal: &Rehearsal) -> String {
-    let (Survey { databases, relations, .. }, took) =
-        (survey, precise_duration(rehearsal.pg_upgrade_ms));
+    let Survey { databases, relations, .. } = survey;
+    let took = precise_duration(rehearsal.pg_upgrade_ms);
     let warnings: String = rehearsal.warnings.iter().flat_map(|it| ["\n", it]).collect();
     let left_out = rehearsal
         .left_out

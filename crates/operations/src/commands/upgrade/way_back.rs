@@ -26,7 +26,8 @@ pub(super) struct Undo(pub Local);
 
 impl Undo {
     pub async fn checks(&self) -> Vec<Check> {
-        let (node, state) = (&self.0.node, self.0.node.state());
+        let node = &self.0.node;
+        let state = self.0.node.state();
         let found = match state.upgrades.way_back() {
             Some((last, keeper)) => {
                 let answer = ask::<()>(&self.0, keeper, Question::OldData).await;
@@ -55,15 +56,14 @@ impl Undo {
 }
 
 fn discarded(view: &ClusterView<'_>, last: &Upgraded, keeper: &MemberName) -> String {
-    let (state, age) = (view.state, duration(clock::wall().since(last.at)));
+    let state = view.state;
+    let age = duration(clock::wall().since(last.at));
     let end = view
         .leader_lsn()
         .or(state.leader.as_ref().map(|record| record.wal_lsn))
         .unwrap_or_default();
-    let (wal, others) = (
-        size(end.bytes_since(last.bundle.new_end)),
-        list(state.members.keys().filter(|name| *name != keeper)),
-    );
+    let wal = size(end.bytes_since(last.bundle.new_end));
+    let others = list(state.members.keys().filter(|name| *name != keeper));
     let of_leader = view.last_status_of_leader().into_iter().flat_map(|it| &it.facts.logical_slots);
     let slots: BTreeSet<&str> =
         state.settings.slots.keys().chain(of_leader).map(String::as_str).collect();

@@ -71,7 +71,8 @@ pub(super) fn wanted_bytes(header: &[u8; HEADER]) -> usize {
 }
 
 pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<Meaning> {
-    let (info, mut rest) = (header[16] & 0xF0, Bytes(data));
+    let info = header[16] & 0xF0;
+    let mut rest = Bytes(data);
     if ![XLOG, TRANSACTION, TABLESPACE].contains(&header[17]) {
         return new_page(rest);
     }
@@ -105,7 +106,8 @@ fn new_page(mut rest: Bytes<'_>) -> Option<Meaning> {
     const HAS_DATA: u8 = 0x20;
     // The first block, in the main fork.
     let [0, flags, _, _] = rest.take()? else { return None };
-    let (relation, block) = ([rest.u32()?, rest.u32()?, rest.u32()?], rest.u32()?);
+    let relation = [rest.u32()?, rest.u32()?, rest.u32()?];
+    let block = rest.u32()?;
     (flags & !HAS_DATA == WILL_INIT).then_some(Meaning::NewPage { relation, block })
 }
 

@@ -33,7 +33,8 @@ impl WalScan<'_> {
                 Self { history: &self.history[..nth], timeline: parent.timeline, ..self.clone() };
             let Ok(valid) = of_parent.disk_end_after(from, end) else { continue };
             let segment = parent.end.0 - parent.end.0 % self.segment_size;
-            let (first, last) = (end.0.max(segment), valid.position.lsn.min(parent.end).0);
+            let first = end.0.max(segment);
+            let last = valid.position.lsn.min(parent.end).0;
             if first < last {
                 let mut bytes = vec![0; (last - first) as usize];
                 File::open(&source)

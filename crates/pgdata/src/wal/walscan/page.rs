@@ -226,7 +226,8 @@ impl<'a> Reader<'a> {
     /// newer than `limit`.
     fn check_header(&self, page: &[u8], address: u64, limit: Timeline) -> Result<Timeline, Stop> {
         let at = Lsn(address);
-        let (magic, info) = (u16_at(page, 0), u16_at(page, 2));
+        let magic = u16_at(page, 0);
+        let info = u16_at(page, 2);
         if magic == 0 || self.magic.is_some_and(|m| m != magic) {
             return end(format!("the page at {at} contains no WAL of this version"));
         }

@@ -92,8 +92,10 @@ impl Reader<'_> {
         mut sink: impl FnMut(&[u8; HEADER], &[u8]),
     ) -> Result<Next, Stop> {
         let mut cursor = self.begin(at)?;
-        let (start, total) = (cursor.page + cursor.offset as u64, cursor.left);
-        let (mut header, mut filled) = ([0; HEADER], 0);
+        let start = cursor.page + cursor.offset as u64;
+        let total = cursor.left;
+        let mut header = [0; HEADER];
+        let mut filled = 0;
         let aborted = self.take(&mut cursor, HEADER, |part| {
             header[filled..filled + part.len()].copy_from_slice(part);
             filled += part.len();

@@ -78,7 +78,8 @@ impl WalScan<'_> {
     /// The first record that begins in the segment with this start.
     pub fn first_record(&self, segment: Lsn) -> Option<RecordCursor> {
         self.check_segment_size().ok()?;
-        let (mut reader, mut page) = (Reader::new(self), segment.0);
+        let mut reader = Reader::new(self);
+        let mut page = segment.0;
         while page - segment.0 < self.segment_size {
             if let Some(first) = reader.first_record_of_page(page).ok()? {
                 return Some(RecordCursor::new(Lsn(first)));
@@ -92,7 +93,8 @@ impl WalScan<'_> {
     pub fn last_commit(&self, end: Lsn, segments: usize, major: u32) -> Option<u64> {
         let last = end.0.checked_sub(1)?.checked_div(self.segment_size)?;
         (0..=last).rev().take(segments).find_map(|number| {
-            let (start, mut found) = (number * self.segment_size, None);
+            let start = number * self.segment_size;
+            let mut found = None;
             let until = end.min(Lsn(start.saturating_add(self.segment_size)));
             let visited =
                 self.records(&mut self.first_record(Lsn(start))?, (until, major), |record| {
@@ -115,7 +117,8 @@ impl WalScan<'_> {
         mut visit: impl FnMut(Record) -> ControlFlow<()>,
     ) -> Result<Halt, WalScanError> {
         self.check_segment_size()?;
-        let (mut reader, mut data) = (Reader::new(self), Vec::new());
+        let mut reader = Reader::new(self);
+        let mut data = Vec::new();
         while cursor.at < until {
             let (start, end, header) =
                 match reader.next_record(cursor.at.0, cursor.prev, &mut data, wanted_bytes) {
@@ -142,7 +145,8 @@ impl WalScan<'_> {
 
     /// The position of a byte of the valid record at `start`, which the headers of pages interrupt.
     fn address(&self, start: u64, offset: usize, block: u64) -> Lsn {
-        let (mut at, mut left) = (start, offset as u64);
+        let mut at = start;
+        let mut left = offset as u64;
         while left >= block - at % block {
             left -= block - at % block;
             at += block - at % block;

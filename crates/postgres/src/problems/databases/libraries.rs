@@ -53,7 +53,8 @@ impl Libraries {
         file: &Path,
         function: i64,
     ) -> Result<(), Failure> {
-        let (shown, path) = (file.display(), file.to_owned());
+        let shown = file.display();
+        let path = file.to_owned();
         let looking = howdah_os::spawn_blocking(move || (is_truncated(&path), stamps([&path])));
         let (is_truncated, stamps) =
             looking.await.map_err(|why| Failure::Unknown(why.to_string()))?;

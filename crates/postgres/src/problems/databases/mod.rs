@@ -62,7 +62,8 @@ struct Databases {
 
 /// Runs until the agent ends.
 pub(super) async fn watch(postgres: &LocalPostgres) {
-    let (mut databases, mut woken) = (Databases::default(), postgres.context.check_now.subscribe());
+    let mut databases = Databases::default();
+    let mut woken = postgres.context.check_now.subscribe();
     let mut is_urgent = true;
     loop {
         let is_woken = tokio::select! {
@@ -112,7 +113,8 @@ impl Databases {
             return true;
         };
         let count = u32::try_from(self.known.len()).unwrap_or(u32::MAX);
-        let (state, me) = (postgres.state(), &postgres.context.config.name);
+        let state = postgres.state();
+        let me = &postgres.context.config.name;
         // When the indexes are rebuilt for another member's libraries, this member is the one that differs.
         let differs = state.members.values().any(|it| it.tags.has_fault(Unfit::OtherCollation));
         let has_fault = |kind| state.members.get(me).is_some_and(|it| it.tags.has_fault(kind));
@@ -231,7 +233,8 @@ impl Databases {
 
 /// Names a database that works on the leader, if there is one.
 fn problem_of(postgres: &LocalPostgres, broken: &[(String, &String)]) -> Option<Problem> {
-    let (state, me) = (postgres.state(), &postgres.context.config.name);
+    let state = postgres.state();
+    let me = &postgres.context.config.name;
     let of_leader = state.leader_fault_names(Unfit::BrokenDatabase);
     let leads = state.first_upstream() == Some(me);
     let is_own = |name: &String| !leads && !of_leader.contains(&name.replace(',', " ").as_str());

@@ -107,7 +107,8 @@ async fn other_collation(
     );
     let Some(row) = session.query(&sql, &[]).await?.pop() else { return Ok(None) };
     let mut collation: Option<String> = get(&row, 0, "a collation")?;
-    let (mut recorded, actual) = (get(&row, 1, "its version")?, get(&row, 2, "its version")?);
+    let mut recorded = get(&row, 1, "its version")?;
+    let actual = get(&row, 2, "its version")?;
     let mut database = database.to_owned();
     collation.iter_mut().chain([&mut recorded, &mut database]).for_each(clip);
     Ok(Some(Problem::OtherCollation { database, collation, recorded, actual }))

@@ -139,8 +139,8 @@ pub(super) fn advance(
 
 /// The copy may still run and fail over, so the numbers after its timeline are skipped, too.
 pub(super) fn avoid_timeline(state: &mut ClusterState, timeline: Timeline) {
-    let (last, free) =
-        (timeline.0.saturating_add(TIMELINES_SKIPPED), state.timelines.next_free().0);
+    let last = timeline.0.saturating_add(TIMELINES_SKIPPED);
+    let free = state.timelines.next_free().0;
     if last.saturating_sub(free) > MAX_TIMELINES_AVOIDED {
         return;
     }

@@ -40,7 +40,8 @@ pub(super) fn request(view: &View<'_>) -> Option<Action> {
         return None;
     }
     let attempt = view.state.bootstrap.attempt().unwrap_or(0).checked_add(1)?;
-    let (member, incarnation) = (view.me.clone(), view.agent.incarnation);
+    let member = view.me.clone();
+    let incarnation = view.agent.incarnation;
     let grant = GrantBootstrap { attempt, member, incarnation, at: WallTime::default() };
     Some(Action::Propose(Box::new(grant.into())))
 }

@@ -44,7 +44,8 @@ fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<Next, StandbyRef
         return Err(StandbyRefusal::NotRunning(view.me.clone()));
     };
     let act = |action| Decision::act(action, Reason::PreparesPromotion);
-    let (source, examine) = (&view.local.source, act(Action::ExamineSource(Some(accepts))));
+    let source = &view.local.source;
+    let examine = act(Action::ExamineSource(Some(accepts)));
     let current = source.last.as_ref().map(|(it, _)| it).filter(|it| it.promotion == Some(attempt));
     let (Some(circumstances), Some(verdict)) = (current, source.verdict(accepts)) else {
         return Ok(Next::Act(examine));
