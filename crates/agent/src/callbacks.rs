@@ -83,11 +83,15 @@ pub(crate) struct Callbacks {
 impl Callbacks {
     pub fn start(node: &Arc<NodeHandle>) -> Arc<Self> {
         let callbacks = Arc::new(Self::default());
-        node.tasks.spawn("callbacks", (node.clone(), callbacks.clone()), |(node, it)| async move {
-            watch(&node, &it.agent_ends).await;
-            it.last_has_ended.notify_one();
-            std::future::pending().await
-        });
+        node.tasks.spawn(
+            "callbacks",
+            (node.clone(), callbacks.clone()),
+            |(node, callbacks)| async move {
+                watch(&node, &callbacks.agent_ends).await;
+                callbacks.last_has_ended.notify_one();
+                std::future::pending().await
+            },
+        );
         callbacks
     }
 
@@ -121,7 +125,7 @@ async fn watch(node: &Arc<NodeHandle>, agent_ends: &Notify) {
         if matches!(callback, Some(Callback::Start | Callback::Restart | Callback::RoleChange)) {
             // Another receiver, so that the next change is not missed.
             let mut status = node.statuses.own_changes();
-            let admits = status.wait_for(|it| it.admits_clients || !it.running);
+            let admits = status.wait_for(|status| status.admits_clients || !status.running);
             let _ = tokio::time::timeout(ADMISSION_LIMIT, admits).await;
         }
         if let Some(callback) = callback {
@@ -193,7 +197,7 @@ mod tests {
             };
             let found = reported
                 .update(&status, false)
-                .map(|it| format!("{} {}", it.name(), reported.role()));
+                .map(|callback| format!("{} {}", callback.name(), reported.role()));
             assert_eq!(found.unwrap_or_default(), expected, "{status:?}");
         }
     }

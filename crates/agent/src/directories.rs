@@ -54,13 +54,13 @@ pub fn prepare(config: &Config, major: u32) -> Result<(), DirectoryError> {
     let parent = data_dir.parent().unwrap_or(data_dir);
     let mut dirs = vec![(parent, "the member's files"), (raft_dir, "the replicated log")];
     let is_local = |store: &Store| match store {
-        Store::Directory { host, .. } => host.as_ref().is_none_or(|it| *it == config.name),
+        Store::Directory { host, .. } => host.as_ref().is_none_or(|name| *name == config.name),
         _ => false,
     };
     let stores = config.backup.iter().flat_map(|backup| backup.stores());
     let backups: Vec<&Path> = stores
-        .filter(|it| is_local(&it.store) && config.container == Container::Image)
-        .map(|it| Path::new(&it.path))
+        .filter(|backup| is_local(&backup.store) && config.container == Container::Image)
+        .map(|backup| Path::new(&backup.path))
         .collect();
     dirs.extend(backups.iter().map(|dir| (*dir, "the backups")));
     let checked =

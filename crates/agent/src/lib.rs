@@ -30,6 +30,6 @@ pub use start::{ExitCode, run};
 /// The control addresses of the members that a machine remembers in this file.
 pub fn remembered_addresses(file: &std::path::Path) -> Vec<String> {
     howdah_consensus::Memory::read(file)
-        .map(|it| it.members.into_values().collect())
+        .map(|memory| memory.members.into_values().collect())
         .unwrap_or_default()
 }

@@ -47,7 +47,13 @@ impl Cluster for KnownCluster {
     }
 
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>> {
-        self.0.statuses.peer(member).filter(|it| it.is_primary())?.facts.copied_slots.clone()
+        self.0
+            .statuses
+            .peer(member)
+            .filter(|status| status.is_primary())?
+            .facts
+            .copied_slots
+            .clone()
     }
 
     fn has_run_out_of_slots(&self, member: &MemberName) -> bool {

@@ -89,8 +89,8 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     context.node.problems.forget_failures();
     context.node.current_config.send_replace(Arc::new(config));
     let by_postgres =
-        postgres.configuration.refusals().map(|it| format!("PostgreSQL refuses {it}"));
-    let by_cluster = member_record::site_problem(&context.node).map(|it| it.to_string());
+        postgres.configuration.refusals().map(|refusals| format!("PostgreSQL refuses {refusals}"));
+    let by_cluster = member_record::site_problem(&context.node).map(|problem| problem.to_string());
     match by_postgres.or(by_cluster) {
         Some(refusal) => Err(ReloadError::Partial(format!(
             "{refusal}; the rest of the configuration is in force"

@@ -330,14 +330,15 @@ fn start_tasks(
     // Fails only if the control loop has ended.
     let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
     let reporting = (postgres.probes.clone(), report.clone());
-    tasks.spawn("PostgreSQL probe", reporting.clone(), |(it, report)| it.watch(report));
-    tasks.spawn("disk probe", reporting.clone(), |(it, report)| it.watch_disk(report));
-    tasks
-        .spawn("check of sessions and commits", reporting, |(it, report)| it.watch_clients(report));
+    tasks.spawn("PostgreSQL probe", reporting.clone(), |(probes, report)| probes.watch(report));
+    tasks.spawn("disk probe", reporting.clone(), |(probes, report)| probes.watch_disk(report));
+    tasks.spawn("check of sessions and commits", reporting, |(probes, report)| {
+        probes.watch_clients(report)
+    });
     tasks.spawn("regular checks", postgres.clone(), howdah_postgres::problems::watch);
     tasks.spawn("member addresses", context.clone(), member_addresses::run);
-    tasks.spawn("member record", context.clone(), |it| {
-        member_record::run(it.node.clone(), Some(it.postgres.clone()))
+    tasks.spawn("member record", context.clone(), |context| {
+        member_record::run(context.node.clone(), Some(context.postgres.clone()))
     });
     tasks.spawn("distance", context.node.clone(), crate::upkeep::distance::run);
     tasks.spawn("ports of the other members", context.clone(), crate::upkeep::reachability::run);
@@ -351,8 +352,13 @@ fn start_tasks(
     }
     if let Access::Tls(store) = &context.node.access {
         let input = (store.clone(), context.clone());
-        tasks.spawn("certificates", input, |(store, it)| {
-            certificates::run(store, it.node.clone(), it.metrics.clone(), Some(it.postgres.clone()))
+        tasks.spawn("certificates", input, |(store, context)| {
+            certificates::run(
+                store,
+                context.node.clone(),
+                context.metrics.clone(),
+                Some(context.postgres.clone()),
+            )
         });
     }
     context.backups.start(report).map_err(|why| StartError::Other(why.0))

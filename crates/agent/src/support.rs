@@ -121,7 +121,7 @@ async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Report
                 }
             });
         let mut problem = None;
-        if let Some(network) = network.filter(|it| known.as_ref() != Some(it)) {
+        if let Some(network) = network.filter(|network| known.as_ref() != Some(network)) {
             match ask(&guard, Request::Network(network.clone())).await {
                 Ok(_) => known = Some(network),
                 Err(why) => problem = Some(Problem::NoBeats(Diagnostic(why))),
@@ -129,11 +129,15 @@ async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Report
         }
         let silent = if sends { not_answering(&node, &reports) } else { Vec::new() };
         node.problems.set(Detector::Support, problem.or(overdue(&node, &mut unanswered, silent)));
-        let inputs = |it: &ClusterState| {
-            (it.epoch(), it.settings_history.version(), it.secrets.as_ref().map(|it| it.version))
+        let inputs = |state: &ClusterState| {
+            (
+                state.epoch(),
+                state.settings_history.version(),
+                state.secrets.as_ref().map(|secrets| secrets.version),
+            )
         };
         tokio::select! {
-            Ok(_) = applied.wait_for(|it| inputs(&it.state) != inputs(&state)) => {}
+            Ok(_) = applied.wait_for(|applied| inputs(&applied.state) != inputs(&state)) => {}
             Ok(()) = is_silent.changed() => {}
             () = tokio::time::sleep_until(howdah_node::clock::next_tick(INTERVAL)) => {}
         }
@@ -149,7 +153,8 @@ async fn resolve(
         .beat_receivers(&node.me)
         .filter_map(|name| Some((name, state.any_member(name)?)))
         .collect();
-    lookups.retain(|address, _| members.iter().any(|(_, it)| it.control_address == *address));
+    lookups
+        .retain(|address, _| members.iter().any(|(_, member)| member.control_address == *address));
     // A socket for IPv6 can also send to IPv4.
     let is_usable =
         |address: &SocketAddr| address.is_ipv4() || node.config.raft.bind_addr.is_ipv6();
@@ -161,7 +166,8 @@ async fn resolve(
             let found = lookup.addresses_promptly(LOOKUP_LIMIT).await.ok()?;
             // A member whose name has both kinds of addresses may listen only with IPv4.
             let usable = found.into_iter().filter(is_usable);
-            let address = usable.min_by_key(|it| !(has_both && it.is_ipv4() && has_route(*it)))?;
+            let address = usable
+                .min_by_key(|address| !(has_both && address.is_ipv4() && has_route(*address)))?;
             Some((name.clone(), (member.node_id, address)))
         }
     });

@@ -38,7 +38,7 @@ fn attempt(state: &ClusterState, id: u64) -> Result<&Attempt, RequestError> {
         .upgrades
         .attempt
         .as_ref()
-        .filter(|it| it.id == id)
+        .filter(|attempt| attempt.id == id)
         .ok_or_else(|| failed("the upgrade has ended"))
 }
 
@@ -103,7 +103,7 @@ async fn stop(context: &Context, attempt: &Attempt) -> Result<(), RequestError> 
 async fn fetch_bundle(context: &Context, id: u64) -> Result<(), RequestError> {
     let node = &context.node;
     let state = context.node.state();
-    let Some(leader) = state.held().map(|record| &record.holder).filter(|it| **it != node.me)
+    let Some(leader) = state.held().map(|record| &record.holder).filter(|name| **name != node.me)
     else {
         return Ok(());
     };
@@ -119,7 +119,7 @@ pub async fn watch(context: Arc<Context>) {
     let mut applied = context.node.log.applied();
     let with_upgrade = async {
         // Most clusters never need these two.
-        let is_used = applied.wait_for(|it| !it.state.upgrades.is_unused()).await.is_ok();
+        let is_used = applied.wait_for(|applied| !applied.state.upgrades.is_unused()).await.is_ok();
         if is_used {
             tokio::join!(Box::pin(shorten_shutdown(&context)), Box::pin(analyze(&context)));
         }
@@ -145,7 +145,7 @@ async fn tidy(context: &Context) {
         node.problems
             .set(Detector::DebianCluster, upgrade::debian_cluster(&context.postgres).await);
         tokio::select! {
-            true = async { applied.wait_for(|it| it.state.upgrades != seen).await.is_ok() } => {}
+            true = async { applied.wait_for(|applied| applied.state.upgrades != seen).await.is_ok() } => {}
             () = context.upgrade_step_ended.notified() => {}
             () = tokio::time::sleep_until(clock::next_tick(INTERVAL)) => {}
         }

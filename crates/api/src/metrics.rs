@@ -184,7 +184,7 @@ impl Metrics {
     fn count_outages(&self, state: &ClusterState) {
         let mut counted = self.counted_outages.lock();
         let (index, since) = *counted;
-        for outage in state.journal.outages.iter().rev().take_while(|it| it.index > index) {
+        for outage in state.journal.outages.iter().rev().take_while(|outage| outage.index > index) {
             counted.0 = counted.0.max(outage.index);
             if outage.ended() >= since {
                 self.outages.observe(Duration::from_millis(outage.duration_ms));

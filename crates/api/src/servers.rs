@@ -71,7 +71,8 @@ pub async fn serve(
     let auth_layer = AuthLayer::new(tokens.clone());
     let input = (port, node.access.clone(), tokens, auth_layer.clone(), for_all);
     node.tasks.spawn("gRPC server", input, |(port, access, tokens, auth_layer, routes)| {
-        let connections = port.listener().map(|it| incoming(it, access, Protocol::Grpc(tokens)));
+        let connections =
+            port.listener().map(|listener| incoming(listener, access, Protocol::Grpc(tokens)));
         serve_grpc(connections, auth_layer, routes)
     });
     if let Some(socket) = control_socket(&node.config).map(Arc::new) {
@@ -90,8 +91,11 @@ struct Port(Arc<std::net::TcpListener>);
 
 impl Port {
     async fn open(address: String) -> Result<Self, ServeError> {
-        let bound = tokio::net::TcpListener::bind(&address).await.and_then(|it| it.into_std());
-        bound.map(|it| Self(Arc::new(it))).map_err(|source| ServeError::Listen { address, source })
+        let bound =
+            tokio::net::TcpListener::bind(&address).await.and_then(|listener| listener.into_std());
+        bound
+            .map(|listener| Self(Arc::new(listener)))
+            .map_err(|source| ServeError::Listen { address, source })
     }
 
     fn listener(&self) -> io::Result<tokio::net::TcpListener> {

@@ -223,7 +223,7 @@ impl Memory {
         let problem = obstacle.as_ref().and_then(Obstacle::problem);
         self.obstructed_since = problem.map(|_| self.obstructed_since.unwrap_or_else(Instant::now));
         let has_lasted =
-            |patience| self.obstructed_since.is_some_and(|it| it.elapsed() >= patience);
+            |patience| self.obstructed_since.is_some_and(|time| time.elapsed() >= patience);
         let mut text =
             problem.filter(|(_, patience)| has_lasted(*patience)).map(|(text, _)| text.to_owned());
         text.iter_mut().for_each(clip);

@@ -60,7 +60,7 @@ pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
 
 /// Whether the file may be applied now. Unlike the command, it does not replace a `howdah apply` that is in progress.
 pub(super) fn accepts_changes(view: &ClusterView<'_>) -> bool {
-    view.state.activities().all(|it| it.answer(Request::Apply) == Answer::Allow)
+    view.state.activities().all(|activity| activity.answer(Request::Apply) == Answer::Allow)
         && view.state.feature_level >= level::V0_3_0
 }
 
@@ -192,7 +192,7 @@ fn must_restart(view: &ClusterView<'_>, now: WallTime) -> Result<bool, Obstacle>
     let versions = view.state.settings_history.all(&view.state.settings);
     let is_of_settings = |name: &String| {
         name == "synchronous_commit"
-            || versions.iter().any(|it| it.settings.parameters.contains_key(name))
+            || versions.iter().any(|version| version.settings.parameters.contains_key(name))
     };
     if view.awaits_settings() || !view.state.permits(Request::Restart) {
         return Err(Obstacle::Passing);
@@ -201,14 +201,14 @@ fn must_restart(view: &ClusterView<'_>, now: WallTime) -> Result<bool, Obstacle>
     let Some(name) = pending.find(|name| is_of_settings(name)) else { return Ok(false) };
     // Each further server would fail its start, too.
     if let Some(problem) =
-        report.problems.iter().find(|it| it.code == ProblemCode::EarlierParameters)
+        report.problems.iter().find(|problem| problem.code == ProblemCode::EarlierParameters)
     {
         return Err(Obstacle::Failed(problem.what.clone()));
     }
     let changed_at = versions.last().map(|version| version.at).unwrap_or_default();
     // A rolling restart of the same members may have been tried since the last change.
     let tried = report.sequence.as_ref().filter(|sequence| {
-        let mut pending = report.members.iter().filter(|it| !it.pending_restart.is_empty());
+        let mut pending = report.members.iter().filter(|member| !member.pending_restart.is_empty());
         sequence.kind == Kind::RollingRestart
             && sequence.audit.as_ref().is_some_and(|began| began.at >= changed_at)
             && pending.all(|member| sequence.steps.iter().any(|step| step.member == member.name))
@@ -236,8 +236,8 @@ mod tests {
     #[test]
     fn a_file_that_only_this_member_has_does_not_count() {
         let mut it = Situation::healthy();
-        let set = |it: &mut Situation, name, checksum| {
-            it.status(name, |status| {
+        let set = |situation: &mut Situation, name, checksum| {
+            situation.status(name, |status| {
                 status.facts.file = Some(FileFacts { checksum, is_applied: false })
             });
         };
@@ -254,8 +254,9 @@ mod tests {
 
         let mut it = Situation::healthy();
         let (from, at) = (it.state.postgres_major().unwrap(), it.ago(5000));
-        let due =
-            |it: &Situation, wanted, changed_at| upgrade(&it.view(), Some(wanted), changed_at);
+        let due = |situation: &Situation, wanted, changed_at| {
+            upgrade(&situation.view(), Some(wanted), changed_at)
+        };
         assert_eq!((due(&it, from, at), due(&it, from + 1, at)), (Ok(None), Ok(Some(from + 1))));
         let (epoch, plan) =
             (it.state.epoch(), UpgradePlan { from, to: from + 1, ..Default::default() });
@@ -290,7 +291,7 @@ mod tests {
     #[test]
     fn only_parameters_of_the_settings_restart_and_only_while_all_members_are_ready() {
         let mut it = Situation::healthy();
-        let planned = |it: &Situation| must_restart(&it.view(), it.wall);
+        let planned = |situation: &Situation| must_restart(&situation.view(), situation.wall);
         for name in ["n1", "n2", "n3"] {
             it.status(name, |status| {
                 (status.facts.settings_version, status.readiness) = (1, Some(Readiness::Ready));

@@ -27,7 +27,7 @@ pub struct Source {
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
-    if path.metadata().is_ok_and(|it| it.len() > MAX_BYTES || !it.is_file()) {
+    if path.metadata().is_ok_and(|metadata| metadata.len() > MAX_BYTES || !metadata.is_file()) {
         return Err(format!("{} is not a file of at most {MAX_BYTES} bytes", path.display()));
     }
     let bytes =
@@ -42,7 +42,7 @@ impl Source {
     /// Why it cannot be read.
     pub async fn read(path: &Path, config_map: Option<&str>) -> Result<Self, String> {
         let Some(name) = config_map else {
-            let release = Some(path.with_file_name(release::FILE)).filter(|it| it.exists());
+            let release = Some(path.with_file_name(release::FILE)).filter(|path| path.exists());
             let release = release.as_deref().map(read_text).transpose()?;
             let text = read_text(path)?;
             let passwords = Vec::new();
@@ -70,8 +70,8 @@ impl Source {
         }
         let texts = [&self.text].into_iter().chain(&self.release);
         texts
-            .chain(self.passwords.iter().map(|it| &it.0))
-            .for_each(|it| checksum.update(it.as_bytes()));
+            .chain(self.passwords.iter().map(|password| &password.0))
+            .for_each(|text| checksum.update(text.as_bytes()));
         checksum.finalize() as u16
     }
 

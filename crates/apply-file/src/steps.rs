@@ -101,10 +101,9 @@ impl Steps<'_> {
         let request = |document: &Value, seen| settings::replacement(document.to_string(), seen);
         let mut change = settings::checked(node, &request(&document, 0), &caller).await?.1;
         let old = node.state().settings.clone();
-        if change
-            .as_ref()
-            .is_some_and(|it| node.with_view(|view| plan::would_block_commits(view, &it.settings)))
-        {
+        if change.as_ref().is_some_and(|change| {
+            node.with_view(|view| plan::would_block_commits(view, &change.settings))
+        }) {
             for key in ["synchronous_mode", "synchronous_mode_strict", "synchronous_node_count"] {
                 document[key] = cluster::shown(&old)[key].take();
             }
@@ -196,7 +195,8 @@ impl Steps<'_> {
         let is_due = |pod: Value| {
             // A new agent has no status of the witness yet, but Kubernetes has one.
             let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-            let is_up = conditions.any(|it| it["type"] == "Ready" && it["status"] == "True");
+            let is_up = conditions
+                .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
             pod["metadata"]["annotations"]["howdah/revision"] != **release.revision_of(name)
                 && pod["metadata"]["deletionTimestamp"].is_null()
                 && (servers.is_ok() || !is_up)

@@ -78,7 +78,8 @@ impl Branch {
             }
         };
         let ancestors = history::parse(&history::file_name(timeline), &text)?;
-        let restored = Restored::last_in(&text, MARK).filter(|it| it.previous < timeline);
+        let restored =
+            Restored::last_in(&text, MARK).filter(|restored| restored.previous < timeline);
         let path = WalPath { ancestors, timeline, segment_size: contents.segment_size };
         Ok(Self { path, restored, left: None })
     }
@@ -122,7 +123,7 @@ impl Branch {
         time: WallTime,
     ) -> Result<Self> {
         loop {
-            let restored = self.restored.filter(|it| it.at > time);
+            let restored = self.restored.filter(|restored| restored.at > time);
             let marks = [self.recovery_after(engine, contents, time).await?, restored];
             let Some(mark) = marks.into_iter().flatten().max_by_key(|mark| mark.previous) else {
                 return Ok(self);
@@ -184,7 +185,8 @@ impl Branch {
         let Some(previous) = Self::left_at(contents, fork) else { return Ok(None) };
         let branch = Self::of(engine, contents, previous).await?;
         // After a snapshot of all machines, the store can have another timeline with the parent's number.
-        Ok(Some(branch).filter(|it| self.path.up_to(previous).is_none_or(|own| own == it.path)))
+        Ok(Some(branch)
+            .filter(|branch| self.path.up_to(previous).is_none_or(|own| own == branch.path)))
     }
 }
 

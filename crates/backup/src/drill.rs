@@ -89,7 +89,7 @@ async fn amcheck(site: &Site<'_, impl Engine>, tool: Tool) -> Result<bool> {
     // A line ends with the pages: `10/20 relations (50%), 30/400 pages (7%)`.
     let on_line = |line: &str| {
         let percent =
-            line.rsplit_once("pages (").and_then(|(_, it)| it.split_once('%')?.0.parse().ok());
+            line.rsplit_once("pages (").and_then(|(_, rest)| rest.split_once('%')?.0.parse().ok());
         match percent {
             Some(percent) => site.meter.set(Phase::CheckingData, percent),
             None if errors.len() < 4 => errors.push(line.to_owned()),

@@ -63,8 +63,8 @@ pub async fn forecast(
 /// Interpolates between the size of the backup, and that of the next one or of the present data.
 async fn data_bytes_at(data_dir: &Path, plan: &Plan, catalog: &Catalog, at: Lsn) -> Result<u64> {
     let from = &plan.backup;
-    let next = catalog.of_history(&plan.path).filter(|it| it.start > from.start).last();
-    let (end, bytes) = match next.filter(|it| it.start >= at) {
+    let next = catalog.of_history(&plan.path).filter(|backup| backup.start > from.start).last();
+    let (end, bytes) = match next.filter(|backup| backup.start >= at) {
         Some(next) => (next.start, next.bytes),
         None => {
             let dirs = ["base", "pg_tblspc"].map(|name| data_dir.join(name));
@@ -82,7 +82,7 @@ fn tree_bytes(path: &Path, depth: u32) -> u64 {
     match path.metadata() {
         Ok(found) if found.is_file() => found.len(),
         Ok(_) if depth > 0 => {
-            entries(path).unwrap_or_default().iter().map(|it| tree_bytes(it, depth - 1)).sum()
+            entries(path).unwrap_or_default().iter().map(|path| tree_bytes(path, depth - 1)).sum()
         }
         _ => 0,
     }
@@ -91,7 +91,7 @@ fn tree_bytes(path: &Path, depth: u32) -> u64 {
 /// The pages between the first and the last new one of each relation. This also finds a table that was dropped later.
 fn growth_bytes(samples: &[Sample]) -> u64 {
     let mut spans = BTreeMap::new();
-    for (relation, (low, high)) in samples.iter().flat_map(|it| &it.new_pages) {
+    for (relation, (low, high)) in samples.iter().flat_map(|sample| &sample.new_pages) {
         let (first, last) = spans.entry(relation).or_insert((*low, *high));
         (*first, *last) = (*low.min(first), *high.max(last));
     }
@@ -103,19 +103,19 @@ fn files_time(plan: &Plan, catalog: &Catalog) -> Duration {
     let full = catalog
         .backups
         .iter()
-        .filter(|it| it.is_full)
-        .min_by_key(|it| it.duration_ms / it.bytes.div_ceil(1 << 20).max(1));
+        .filter(|backup| backup.is_full)
+        .min_by_key(|backup| backup.duration_ms / backup.bytes.div_ceil(1 << 20).max(1));
     // Its duration includes a checkpoint, and pauses of up to a second.
-    let (ms, bytes) =
-        full.map_or((0, 1), |it| (it.duration_ms.saturating_sub(1000), it.bytes.max(1)));
+    let (ms, bytes) = full
+        .map_or((0, 1), |backup| (backup.duration_ms.saturating_sub(1000), backup.bytes.max(1)));
     Duration::from_millis((ms as f64 * plan.backup.bytes as f64 / bytes as f64) as u64)
 }
 
 /// Segments are fetched in parallel, while earlier ones are replayed.
 fn wal_time(samples: &[Sample], segments: u64, jobs: u32) -> Duration {
-    let time = |it: &Sample| {
-        let replay = PER_RECORD * it.records + PER_MEGABYTE * (it.used_bytes >> 20) as u32;
-        replay + it.fetch_time / jobs.max(1)
+    let time = |sample: &Sample| {
+        let replay = PER_RECORD * sample.records + PER_MEGABYTE * (sample.used_bytes >> 20) as u32;
+        replay + sample.fetch_time / jobs.max(1)
     };
     let sum: Duration = samples.iter().map(time).sum();
     sum.mul_f64(segments as f64 / samples.len().max(1) as f64)

@@ -113,14 +113,15 @@ impl<E: Engine> Branches<'_, E> {
         });
         let mut backups = self.contents.catalog.backups.iter();
         started.or_else(|| {
-            backups.find(|backup| backup.stop.timeline >= timeline).map(|it| it.ended_at)
+            backups.find(|backup| backup.stop.timeline >= timeline).map(|backup| backup.ended_at)
         })
     }
 }
 
 /// What would prevent a restore of the present state.
 fn problem(catalog: &Catalog, path: &WalPath) -> Option<BackupProblem> {
-    if let Some(missing) = catalog.backups.iter().rfind(|it| it.flaw == Some(Flaw::Missing)) {
+    if let Some(missing) = catalog.backups.iter().rfind(|backup| backup.flaw == Some(Flaw::Missing))
+    {
         return Some(BackupProblem::BackupMissing(missing.label.clone()));
     }
     let Some(newest) = catalog.good(path).next() else { return Some(BackupProblem::NoGoodBackup) };

@@ -113,7 +113,7 @@ impl PgBackRest {
         let config = config_file(data_dir, store);
         let text = String::from_utf8(files::read_if_there(&config)?.unwrap_or_default());
         let stanza =
-            text.ok().and_then(|it| Some(it.lines().next()?.strip_prefix("# ")?.to_owned()));
+            text.ok().and_then(|text| Some(text.lines().next()?.strip_prefix("# ")?.to_owned()));
         let stanza = stanza.ok_or_else(|| {
             let config = config.display();
             BackupError(format!("{config} does not exist; start Howdah on this member once"))
@@ -377,8 +377,8 @@ impl Engine for PgBackRest {
             .arg(format!("--set={label}"))
             .arg("--target-timeline=current")
             .path_arg("--pg1-path", to);
-        let map = |tool: Tool, it: &Tablespace| {
-            tool.path_arg(&format!("--tablespace-map={}", it.oid), &it.location)
+        let map = |tool: Tool, tablespace: &Tablespace| {
+            tool.path_arg(&format!("--tablespace-map={}", tablespace.oid), &tablespace.location)
         };
         let tool =
             tool.with_hang_limit(watch::channel(self.stall_limit.unwrap_or(RESTORE_STALL)).1);

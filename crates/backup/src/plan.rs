@@ -196,7 +196,8 @@ impl<E: Engine> Planning<'_, E> {
         let mut plan = self.on(&branch, self.request.from.as_deref()).await?;
         self.refuse_gap(&plan)?;
         // A store that is behind can have missed a later restore.
-        plan.open_ends = Vec::from_iter(Some(self.later_timelines()).filter(|it| !it.is_empty()));
+        plan.open_ends =
+            Vec::from_iter(Some(self.later_timelines()).filter(|later| !later.is_empty()));
         plan.open_ends.extend(branch.left.and_then(|left| plan.rest_of_branch(left)));
         Ok(plan)
     }
@@ -310,7 +311,9 @@ fn choose_backup<'a>(
     let target = &request.target;
     let backup = match from {
         None => catalog.backup_for(path, target),
-        Some(label) => catalog.usable(path).find(|it| it.label == label && it.precedes(target)),
+        Some(label) => {
+            catalog.usable(path).find(|backup| backup.label == label && backup.precedes(target))
+        }
     };
     let backup = backup.ok_or_else(|| {
         let text = "no suitable backup with all its files and WAL ends before this target; see `howdah backup list`";

@@ -109,13 +109,13 @@ pub async fn restore(
 pub fn check_dir(root: &Path) -> Result<()> {
     let shown = root.display();
     if root.as_os_str().len() > MAX_DIR_BYTES
-        || root.to_str().is_none_or(|it| it.contains([',', '\n']))
+        || root.to_str().is_none_or(|root| root.contains([',', '\n']))
     {
         return Err(BackupError(format!(
             "{shown} cannot contain a socket; choose a path of at most {MAX_DIR_BYTES} bytes, without commas"
         )));
     }
-    if entries(root)?.iter().any(|it| !it.ends_with("lost+found")) {
+    if entries(root)?.iter().any(|path| !path.ends_with("lost+found")) {
         return Err(BackupError(format!("{shown} is not empty; choose a new directory")));
     }
     Ok(())

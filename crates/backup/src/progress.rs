@@ -31,11 +31,11 @@ impl<'a> Meter<'a> {
         let now = Instant::now();
         let done = (percent.clamp(0.0, 100.0) * 100.0) as u64;
         let mut current = self.current.lock();
-        let earlier = current.filter(|it| it.phase == phase);
-        if earlier.is_some_and(|it| now - it.reported < INTERVAL && done < WHOLE) {
+        let earlier = current.filter(|measured| measured.phase == phase);
+        if earlier.is_some_and(|measured| now - measured.reported < INTERVAL && done < WHOLE) {
             return;
         }
-        let first = earlier.and_then(|it| it.first).filter(|(first, _)| *first <= done);
+        let first = earlier.and_then(|measured| measured.first).filter(|(first, _)| *first <= done);
         let remaining_s =
             first.and_then(|(first, at)| remaining_s(now - at, done - first, WHOLE - first));
         let first = first.or((done > 0).then_some((done, now)));

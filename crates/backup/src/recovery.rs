@@ -96,7 +96,7 @@ impl<E: Engine> Site<'_, E> {
     /// Fails if the backup's list of files cannot be read, or if it cannot replace this member's data.
     pub async fn check(&self, backup: &Backup) -> Result<()> {
         let tablespaces = self.engine.tablespaces(&backup.label).await?;
-        let locations = tablespaces.into_iter().map(|it| it.location).collect();
+        let locations = tablespaces.into_iter().map(|tablespace| tablespace.location).collect();
         Ok(Destination::new(self.data_dir, self.install.major, locations).map(drop)?)
     }
 
@@ -206,7 +206,7 @@ impl<E: Engine> Site<'_, E> {
             Until::Consistent => None,
             Until::Target(plan, timeline) => Some(parent(&dir, plan, timeline, feed.failure())?),
         };
-        feed.clean_up(parent.map(|it| it.end)).await?;
+        feed.clean_up(parent.map(|entry| entry.end)).await?;
         Ok(Ok(Recovered { last_commit, settings }))
     }
 }

@@ -81,7 +81,7 @@ pub fn engine(node: &NodeHandle, backup: &BackupConfig, major: u32) -> Result<Pg
         major,
         has_web_identity: std::env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").is_some(),
         listen: config.raft.bind_addr.ip(),
-        tls: config.tls.as_ref().map(|it| with_private_key(it, &config.postgresql.data_dir)),
+        tls: config.tls.as_ref().map(|paths| with_private_key(paths, &config.postgresql.data_dir)),
         key: key(backup, state)?,
         host: host.map(|host| remote(state, statuses, host, backup)).transpose()?,
     };

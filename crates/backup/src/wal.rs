@@ -63,7 +63,7 @@ pub(crate) async fn fetch_into_pg_wal(
 ) -> Result<()> {
     let partial = data_dir.join("pg_wal/RECOVERYXLOG");
     fetch(engine, data_dir, name, &partial).await?;
-    std::fs::File::open(&partial).and_then(|it| it.sync_all()).context("flush", &partial)?;
+    std::fs::File::open(&partial).and_then(|file| file.sync_all()).context("flush", &partial)?;
     Ok(std::fs::rename(&partial, partial.with_file_name(name)).context("rename", &partial)?)
 }
 
@@ -90,7 +90,7 @@ pub async fn fetch_for_rewind(
             };
             // A later timeline can have its own version of the segment.
             let ancestors =
-                path.ancestors.iter().copied().filter(|it| it.timeline < segment.timeline);
+                path.ancestors.iter().copied().filter(|entry| entry.timeline < segment.timeline);
             let own =
                 WalPath { ancestors: ancestors.collect(), timeline: segment.timeline, ..*path };
             redo = fold((&dir, &own), (segment, major), None, last_redo).await?;

@@ -126,7 +126,7 @@ pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
     let configured = config
         .as_ref()
         .map(Config::control_addresses)
-        .or(proxy.as_ref().map(|it| it.members.clone()));
+        .or(proxy.as_ref().map(|config| config.members.clone()));
     let mut addresses =
         endpoint_option(global)?.or(configured).unwrap_or_else(|| vec![DEFAULT_ADDRESS.to_owned()]);
     if let Some(file) = &global.token_file {
@@ -276,7 +276,7 @@ pub async fn reach_other(
     status: &ClusterReport,
     member: &str,
 ) -> Result<Reached, Failure> {
-    let others = status.all_members().map(|it| it.control_address.clone());
+    let others = status.all_members().map(|member| member.control_address.clone());
     let mut all = endpoints.clone();
     all.addresses.extend(others.filter(|address| !endpoints.addresses.contains(address)));
     reach_except(&all, member).await
@@ -284,7 +284,7 @@ pub async fn reach_other(
 
 /// How suitable the member that has sent this is. All parts are true for the best ones.
 fn rank(status: &ClusterReport, except: &str) -> [bool; 4] {
-    let is_witness = status.witnesses.iter().any(|it| it.name == status.answered_by);
+    let is_witness = status.witnesses.iter().any(|member| member.name == status.answered_by);
     let is_other = except.is_empty() || status.answered_by.0 != except;
     [
         status.voters.has_quorum,
@@ -312,7 +312,7 @@ async fn reach_except(endpoints: &Endpoints, except: &str) -> Result<Reached, Fa
         match joined {
             Ok(Ok(reached)) if rank(&reached.status, except) == [true; 4] => return Ok(reached),
             Ok(Ok(reached)) => {
-                let rank = |it: &Reached| rank(&it.status, except);
+                let rank = |reached: &Reached| rank(&reached.status, except);
                 best = best.filter(|best| rank(best) >= rank(&reached)).or(Some(reached));
             }
             Ok(Err((address, why))) => failed.push(format!("{address}: {why}")),

@@ -73,7 +73,10 @@ async fn ask(mut client: Client, epoch: Epoch) -> Result<Overview, Failure> {
     )
     .await;
     let answer = answer.map_err(|_| Failure::Error("the member does not answer".to_owned()))?;
-    document(answer.map(|it| it.into_inner().json), "0.3.0; use `howdah list -W`")
+    document(
+        answer.map(|overview_response| overview_response.into_inner().json),
+        "0.3.0; use `howdah list -W`",
+    )
 }
 
 /// Reads the JSON document in an answer. `needed` names the first version that has the method.

@@ -24,7 +24,7 @@ pub(crate) fn load_for(
 
 /// The configuration, if this is the machine of a separate proxy, and not that of a member.
 pub(crate) fn on_this_machine(global: &Global) -> Option<SeparateProxyConfig> {
-    load(global).ok().map(|(config, _)| config).filter(|it| !it.is_of_member)
+    load(global).ok().map(|(config, _)| config).filter(|config| !config.is_of_member)
 }
 
 /// With `raft.password`, the certificate gets this role.

@@ -105,8 +105,9 @@ pub fn take_over(own: &mut Value, running: &Value) -> Vec<String> {
 fn copy(own: &mut Value, running: &Value, prefix: &str, warnings: &mut Vec<String>) {
     let (Value::Object(own), Value::Object(running)) = (own, running) else { return };
     for (key, value) in running.iter().filter(|(_, value)| !value.is_null()) {
-        let has_password =
-            own.get(key).is_some_and(|it| it.get("password").or(it.get("password_file")).is_some());
+        let has_password = own
+            .get(key)
+            .is_some_and(|role| role.get("password").or(role.get("password_file")).is_some());
         if value.get("password") == Some(&Value::Null) && !has_password {
             warnings.push(format!("{prefix}{key} has a password, and was not copied; add this section to the new member's file"));
         } else if value.is_object() {

@@ -128,7 +128,7 @@ impl Desired {
     pub fn document(&self) -> Value {
         let Objects { roles, databases } = &self.objects;
         let roles: Map<_, _> =
-            roles.iter().map(|(name, it)| (name.clone(), role_section(it))).collect();
+            roles.iter().map(|(name, role)| (name.clone(), role_section(role))).collect();
         let mut document = json!({
             "members": self.members, "settings": self.settings, "roles": roles, "databases": databases
         });
@@ -192,8 +192,10 @@ fn role(name: &str, section: &At<'_>, dir: &Path) -> Result<Role> {
         return section.error("this name is reserved for PostgreSQL; choose another");
     }
     let defaults = ATTRIBUTES.iter().filter(|(_, is_on)| *is_on);
-    let mut role =
-        Role { attributes: defaults.map(|it| it.0.to_owned()).collect(), ..Role::default() };
+    let mut role = Role {
+        attributes: defaults.map(|attribute| attribute.0.to_owned()).collect(),
+        ..Role::default()
+    };
     let attributes = ATTRIBUTES.map(|(attribute, _)| attribute);
     for (key, at) in section.entries()? {
         match key.as_str() {

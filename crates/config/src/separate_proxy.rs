@@ -98,8 +98,8 @@ fn read(top: &Section<'_>, superuser: (String, Option<Secret>)) -> SeparateProxy
     let raft = top.section("raft");
     let name = if top.has("name") { top.value("name") } else { "proxy".to_owned() };
     let listed = shared::members(&raft);
-    let is_of_member = raft.has("self_addr") || listed.iter().any(|it| it.has_name(&name));
-    let listed = listed.into_iter().map(|it| it.address);
+    let is_of_member = raft.has("self_addr") || listed.iter().any(|listed| listed.has_name(&name));
+    let listed = listed.into_iter().map(|listed| listed.address);
     let others = ["self_addr", "partner_addrs"]
         .into_iter()
         .filter(|key| raft.has(key))

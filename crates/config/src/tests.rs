@@ -45,10 +45,10 @@ fn each_key_of_the_schema_is_read() {
         let needed = source.into_iter().filter(|_| path.contains("standby_cluster"));
         let variables: Vec<_> = needed
             .chain([(&*path, "unusual")])
-            .map(|(key, it)| (keys::variable(key), it))
+            .map(|(key, value)| (keys::variable(key), value))
             .collect();
         let is_read = match read_all_sections(&variables) {
-            Ok(config) => config.values.0.get(&path).is_some_and(|it| it.contains("unusual")),
+            Ok(config) => config.values.0.get(&path).is_some_and(|value| value.contains("unusual")),
             Err(error) => error.to_string().contains(&path),
         };
         let is_of_other_store =

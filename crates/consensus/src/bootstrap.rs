@@ -164,7 +164,7 @@ type Answers = Vec<(String, Option<HelloResponse>)>;
 async fn ask_partners(core: &NodeCore, me: &Identity, named: &mut Addresses) -> Answers {
     let context = &core.context;
     let callers = lock(&core.context.heard).callers();
-    named.extend(context.memory.iter().flat_map(|it| it.members.clone()));
+    named.extend(context.memory.iter().flat_map(|memory| memory.members.clone()));
     named.remove(&context.options.member);
     let referred = me.referral.iter().flat_map(|referral| &referral.addresses);
     let partners = context.options.partner_addrs.iter().chain(referred).chain(&callers);
@@ -175,14 +175,20 @@ async fn ask_partners(core: &NodeCore, me: &Identity, named: &mut Addresses) -> 
     };
     let mut answers: Answers = join_all(partners.into_iter().map(ask)).await;
     omit_ended_groups(&mut answers, context.succession());
-    let in_scope =
-        || answers.iter().filter_map(|(_, it)| it.as_ref()).filter(|it| it.scope == me.scope);
-    let standings = in_scope().filter_map(|it| greeting::decode::<Standing>(&it.standing));
-    named.extend(standings.filter(|it| it.group.is_none()).flat_map(|it| it.members));
+    let in_scope = || {
+        answers
+            .iter()
+            .filter_map(|(_, answer)| answer.as_ref())
+            .filter(|answer| answer.scope == me.scope)
+    };
+    let standings = in_scope().filter_map(|answer| greeting::decode::<Standing>(&answer.standing));
+    named.extend(
+        standings.filter(|standing| standing.group.is_none()).flat_map(|standing| standing.members),
+    );
     let has_answered =
-        |name: &MemberName| name.0 == me.member || in_scope().any(|it| it.member == name.0);
+        |name: &MemberName| name.0 == me.member || in_scope().any(|answer| answer.member == name.0);
     let awaited = awaited_before_founding(named, has_answered);
-    let has_group = in_scope().any(|it| it.cluster_id != 0);
+    let has_group = in_scope().any(|answer| answer.cluster_id != 0);
     if let Some(file) = context.options.memory.clone().filter(|_| context.memory.is_some()) {
         answers.retain(|(address, answer)| answer.is_some() || callers.contains(address));
         match awaited.is_empty() || has_group {
@@ -197,21 +203,25 @@ async fn ask_partners(core: &NodeCore, me: &Identity, named: &mut Addresses) -> 
 
 /// Nodes whose group has a successor, or was rejected by another, count as silent.
 fn omit_ended_groups(answers: &mut Answers, referred: Option<Succession>) {
-    let greeting =
-        |it: &HelloResponse| greeting::greeting(&it.member, &it.succession, &it.standing);
+    let greeting = |answer: &HelloResponse| {
+        greeting::greeting(&answer.member, &answer.succession, &answer.standing)
+    };
     let greetings: Vec<_> =
-        answers.iter().filter_map(|(_, it)| it.as_ref().map(greeting)).collect();
-    let is_rejected =
-        |group: &Succession| greetings.iter().any(|it| it.standing.rejects == Some(group.group));
-    let known = greetings.iter().filter_map(|it| it.newest.clone()).chain(referred);
-    let known: Vec<_> = known.filter(|it| !is_rejected(it)).collect();
+        answers.iter().filter_map(|(_, answer)| answer.as_ref().map(greeting)).collect();
+    let is_rejected = |group: &Succession| {
+        greetings.iter().any(|greeting| greeting.standing.rejects == Some(group.group))
+    };
+    let known = greetings.iter().filter_map(|greeting| greeting.newest.clone()).chain(referred);
+    let known: Vec<_> = known.filter(|succession| !is_rejected(succession)).collect();
     for (_, answer) in answers {
         // A version that names no group has never taken part in a recovery.
         answer.take_if(|answer| match greeting(answer).newest {
             Some(group) => {
                 is_rejected(&group) || known.iter().any(|other| other.supersedes(&group))
             }
-            None => known.iter().any(|it| it.first.0 == answer.cluster_id && it.first != it.group),
+            None => known.iter().any(|succession| {
+                succession.first.0 == answer.cluster_id && succession.first != succession.group
+            }),
         });
     }
 }

@@ -35,7 +35,9 @@ pub(crate) async fn is_lost(core: &NodeCore, logged: &Logged, first_index: u64) 
 fn is_absent(logged: &Logged, entries: &[Entry], first_index: u64, last: LogId) -> bool {
     entries.iter().map(|entry| entry.log_id.index).eq(first_index..=last.index)
         && entries.last().is_some_and(|entry| entry.log_id == last)
-        && !entries.iter().any(|it| matches!(&it.payload, EntryPayload::Normal(it) if it == logged))
+        && !entries
+            .iter()
+            .any(|entry| matches!(&entry.payload, EntryPayload::Normal(entry) if entry == logged))
 }
 
 #[cfg(test)]

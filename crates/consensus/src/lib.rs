@@ -182,7 +182,8 @@ impl Node {
         let config =
             config(&options).map_err(|error| io_error(format!("invalid Raft timings: {error}")))?;
         let mut opened = open_store(&options).await?;
-        let stored = opened.log.get_log_state().await.map_err(|it| io_error(it.to_string()))?;
+        let stored =
+            opened.log.get_log_state().await.map_err(|error| io_error(error.to_string()))?;
         let last_log_at_open = stored.last_log_id.map_or(0, |id| id.index);
         let last_entry =
             stored.last_log_id.map(|id| (id.leader_id.term, id.leader_id.node_id, id.index));
@@ -294,7 +295,7 @@ impl Node {
             }
             Apart::Stopped(_) | Apart::Awaits { .. } => false,
         };
-        let heard = context::lock(&context.heard).apart().filter(|it| !is_decided(it));
+        let heard = context::lock(&context.heard).apart().filter(|apart| !is_decided(apart));
         context.identity().rival.map(Apart::Stopped).or(heard)
     }
 
@@ -304,7 +305,7 @@ impl Node {
         context
             .memory
             .as_ref()
-            .map_or(context.options.partner_addrs.len() + 1, |it| it.members.len())
+            .map_or(context.options.partner_addrs.len() + 1, |memory| memory.members.len())
     }
 
     /// Asks the other nodes of this group for their copies of the log. This needs no majority.

@@ -168,7 +168,7 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
             () = sleep(interval) => {}
             Ok(()) = changes.changed() => {}
             // A cluster of two members has one voter, which must be the leader, so the vote moves with each new epoch.
-            Ok(_) = applied.wait_for(|it| it.state.epoch() != epoch) => {}
+            Ok(_) = applied.wait_for(|applied| applied.state.epoch() != epoch) => {}
         }
     }
 }
@@ -177,7 +177,9 @@ pub(crate) async fn maintain_membership(core: Arc<NodeCore>) {
 /// group (rule F9).
 fn delays_early_election(core: &NodeCore) -> bool {
     let state = core.context.state();
-    state.held().is_some_and(|it| it.holder == core.context.options.member && it.support.is_some())
+    state.held().is_some_and(|record| {
+        record.holder == core.context.options.member && record.support.is_some()
+    })
 }
 
 /// Writes a snapshot when the cluster begins to use a newer feature level. An older version rejects the snapshot, so it
@@ -224,7 +226,7 @@ pub(crate) async fn give_up_single_vote(core: &NodeCore) {
         let mut applied = core.applied.clone();
         let moved = async {
             let _ = changes.wait_for(|status| !votes(status)).await;
-            let _ = applied.wait_for(|it| !it.state.membership.voters.contains(me)).await;
+            let _ = applied.wait_for(|applied| !applied.state.membership.voters.contains(me)).await;
         };
         if timeout(VOTE_TIMEOUT, moved).await.is_err() {
             tracing::warn!("the leader has not received this member's vote in time");
@@ -269,7 +271,7 @@ pub(crate) async fn keep_memory(core: Arc<NodeCore>) {
                 howdah_os::files::replace(&path, &serde_json::to_vec_pretty(&memory)?, 0o600)
             };
             if let Err(why) =
-                tokio::task::spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into()))
+                tokio::task::spawn_blocking(write).await.unwrap_or_else(|error| Err(error.into()))
             {
                 tracing::debug!(%why, "cannot write {}; trying again", file.display());
                 tokio::time::sleep(RETRY_PAUSE).await;

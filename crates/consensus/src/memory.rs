@@ -34,7 +34,9 @@ impl Memory {
 
     pub fn read(file: &Path) -> Option<Self> {
         let read = std::fs::read(file).and_then(|json| Ok(serde_json::from_slice(&json)?));
-        if let Some(why) = read.as_ref().err().filter(|it| it.kind() != io::ErrorKind::NotFound) {
+        if let Some(why) =
+            read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound)
+        {
             tracing::warn!(%why, "cannot read {}, so the configuration names the members", file.display());
         }
         read.ok()
@@ -48,7 +50,7 @@ impl Memory {
         {
             return None;
         }
-        state.any_member(member).filter(|it| it.node_id == node)?;
+        state.any_member(member).filter(|member| member.node_id == node)?;
         let scope = state.scope.clone();
         let member = member.clone();
         Some(Self { scope, member, node, members: state.addresses() })

@@ -210,7 +210,7 @@ impl Raft for RaftService {
         let same_group = identity.cluster_id != 0 && request.cluster_id == identity.cluster_id;
         let removed = same_group && self.0.is_removed(request.node_id);
         let is_replaced =
-            state.any_member(&member).is_some_and(|it| it.node_id.0 != request.node_id);
+            state.any_member(&member).is_some_and(|member| member.node_id.0 != request.node_id);
         let is_free = !is_replaced && !state.membership.removed.contains(&member);
         // No other node founds a group while this one knows that there is one.
         let seeks_group = identity.cluster_id == 0 && identity.referral.is_some();

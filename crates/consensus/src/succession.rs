@@ -125,7 +125,7 @@ pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
         let members = survey.newest.state.all_members();
         let members: Vec<_> = members
             .map(|(name, member)| (name.clone(), member.control_address.clone()))
-            .filter(|it| !survey.copies.contains_key(&it.0) && !asked.contains(it))
+            .filter(|member| !survey.copies.contains_key(&member.0) && !asked.contains(member))
             .collect();
         if members.is_empty() {
             return Ok(survey.prefer_leaders());
@@ -139,7 +139,7 @@ pub(crate) async fn survey(core: &NodeCore) -> io::Result<Survey> {
                 Ok(_) | Err(NoCopy::Silent) => {}
             }
             let is_of_member = |copy: &LogCopy| {
-                copy.state.any_member(name).is_some_and(|it| it.node_id == copy.node_id)
+                copy.state.any_member(name).is_some_and(|member| member.node_id == copy.node_id)
             };
             let Some(copy) = answer.ok().filter(is_of_member) else { continue };
             if copy.last > survey.newest.last {
@@ -199,7 +199,8 @@ pub(crate) async fn leave_original(options: &Options, opened: &Opened) -> io::Re
     }
     let addresses = LogCopy::of_store(opened).await?.state.addresses();
     let original = addresses.get(&options.member);
-    let Some(original) = original.filter(|it| crate::namespace::is_in_other_namespace(it, options))
+    let Some(original) =
+        original.filter(|address| crate::namespace::is_in_other_namespace(address, options))
     else {
         return Ok(false);
     };
@@ -260,7 +261,7 @@ pub(crate) async fn keep_in_touch(core: Arc<NodeCore>) {
             let others = state.all_members().filter(|(name, member)| {
                 **name != core.context.options.member && !core.has_recent_response(member.node_id.0)
             });
-            greet(&core, others.map(|(_, it)| it.control_address.clone()).collect()).await;
+            greet(&core, others.map(|(_, member)| member.control_address.clone()).collect()).await;
         }
         sleep(CALL_INTERVAL).await;
     }

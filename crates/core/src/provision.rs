@@ -45,7 +45,7 @@ impl Password {
     /// Whether PostgreSQL stores this text as it is, because it has the form of a SCRAM verifier or of an MD5 hash.
     pub fn is_hashed(&self) -> bool {
         let is_md5 = |hash: &str| {
-            hash.len() == 32 && hash.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+            hash.len() == 32 && hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
         };
         self.0.starts_with("SCRAM-SHA-256$") || self.0.strip_prefix("md5").is_some_and(is_md5)
     }
@@ -125,9 +125,10 @@ impl Change {
                 Some(format!("role {role} loses the rights of {group}"))
             }
             Self::SetAttributes { role, keywords } => {
-                let lost: Vec<_> = keywords.iter().filter_map(|it| it.strip_prefix("NO")).collect();
+                let lost: Vec<_> =
+                    keywords.iter().filter_map(|keyword| keyword.strip_prefix("NO")).collect();
                 let loses = (!lost.is_empty()).then(|| format!("loses {}", lost.join(", ")));
-                let gains = keywords.iter().any(|it| it == "SUPERUSER");
+                let gains = keywords.iter().any(|keyword| keyword == "SUPERUSER");
                 let what = loses.or(gains.then(|| "becomes a superuser".to_owned()))?;
                 Some(format!("role {role} {what}"))
             }
@@ -144,7 +145,8 @@ impl Objects {
     /// A role that these objects refer to, but which neither they nor `present` contain.
     pub fn missing_role(&self, present: &Self) -> Option<&String> {
         let groups = self.roles.values().flat_map(|role| &role.in_roles);
-        let mut named = groups.chain(self.databases.values().filter_map(|it| it.owner.as_ref()));
+        let mut named =
+            groups.chain(self.databases.values().filter_map(|database| database.owner.as_ref()));
         named.find(|name| !self.roles.contains_key(*name) && !present.roles.contains_key(*name))
     }
 
@@ -185,7 +187,8 @@ impl Database {
             Some(present) if present.owner == owner => None,
             Some(_) => owner.map(|owner| Change::SetOwner { database: database(), owner }),
         };
-        let is_missing = |name: &&String| present.is_none_or(|it| !it.extensions.contains(*name));
+        let is_missing =
+            |name: &&String| present.is_none_or(|database| !database.extensions.contains(*name));
         let missing = self.extensions.iter().filter(is_missing).cloned();
         let created = missing.map(|name| Change::CreateExtension { database: database(), name });
         first.into_iter().chain(created).collect()
@@ -251,7 +254,7 @@ mod tests {
 
     fn objects(attributes: &[&str], group: &str, owner: &str) -> Objects {
         let role = Role {
-            attributes: attributes.iter().map(|it| (*it).to_owned()).collect(),
+            attributes: attributes.iter().map(|name| (*name).to_owned()).collect(),
             in_roles: [group.to_owned()].into(),
             password: Some(Password("secret".into())),
             connection_limit: None,

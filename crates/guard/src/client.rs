@@ -118,7 +118,7 @@ impl GuardClient {
             Reply::Status(status) => {
                 client.shared.version.store(status.version, Ordering::Relaxed);
                 // SAFETY: the guard has passed this timer to this process, and `TAKEN` ensures that nothing else owns it.
-                let timer = status.watchdog_fd.map(|it| unsafe { TimerFd::from_raw_fd(it) });
+                let timer = status.watchdog_fd.map(|fd| unsafe { TimerFd::from_raw_fd(fd) });
                 timer.iter().try_for_each(close_on_exec)?;
                 *lock(&client.shared.watchdog) = timer;
             }

@@ -79,7 +79,7 @@ pub(crate) fn suspend_postgres_of(data_dir: &Path) -> Result<(), OrphanError> {
     // A scan takes long while the sessions run.
     let postmaster = lock_file::owner(data_dir).ok().flatten();
     if let Some(pid) =
-        postmaster.filter(|it| procfs::process(*it).is_some_and(|it| it.ppid == guard))
+        postmaster.filter(|pid| procfs::process(*pid).is_some_and(|process| process.ppid == guard))
     {
         let _ = kill(Pid::from_raw(pid), Signal::SIGSTOP);
         for child in procfs::children(pid) {
@@ -130,6 +130,6 @@ fn targets(scan: &Scan, path: &Path, data_dir: &fs::Metadata) -> Vec<i32> {
     all.extend(roots);
     all.sort_unstable();
     all.dedup();
-    all.retain(|pid| *pid != me && scan.processes.get(pid).is_some_and(|it| !it.zombie));
+    all.retain(|pid| *pid != me && scan.processes.get(pid).is_some_and(|process| !process.zombie));
     all
 }

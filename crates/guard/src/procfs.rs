@@ -79,7 +79,7 @@ impl Scan {
 /// machine. The list can be incomplete, and is empty if the kernel does not provide it.
 pub fn children(pid: i32) -> Vec<i32> {
     let list = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-    list.split_ascii_whitespace().filter_map(|it| it.parse().ok()).collect()
+    list.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
 /// `None` if the process does not exist.

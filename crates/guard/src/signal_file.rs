@@ -18,7 +18,7 @@ pub(crate) fn standby(data_dir: &Path) -> PathBuf {
 pub(crate) fn put_standby(data_dir: &Path) -> io::Result<()> {
     let file = create(&standby(data_dir))?;
     // After `initdb --allow-group-access`, a backup program of the group must be able to read every file.
-    if fs::metadata(data_dir).is_ok_and(|it| it.permissions().mode() & 0o077 == 0o050) {
+    if fs::metadata(data_dir).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 == 0o050) {
         // The file serves its purpose with any mode.
         let _ = file.set_permissions(fs::Permissions::from_mode(0o640));
     }

@@ -167,7 +167,9 @@ fn prepare(program: &Program<'_>, parent: u32) -> io::Result<()> {
         std::env::set_current_dir(cwd)?;
     }
     redirect(program.log)?;
-    for fd in program.inherited.into_iter().flat_map(|it| [it.link, it.watchdog]) {
+    for fd in
+        program.inherited.into_iter().flat_map(|inherited| [inherited.link, inherited.watchdog])
+    {
         // SAFETY: the parent keeps this descriptor open until after the fork.
         let fd = unsafe { std::os::fd::BorrowedFd::borrow_raw(fd) };
         fcntl(fd, FcntlArg::F_SETFD(FdFlag::empty()))?;

@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub async fn report_problems(node: Arc<NodeHandle>) {
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
-        node.problems.set(Detector::Group, node.log.apart().map(|it| of_group(&node, it)));
+        node.problems.set(Detector::Group, node.log.apart().map(|apart| of_group(&node, apart)));
         node.problems.set(Detector::Handshake, of_handshakes(&node));
     }
 }

@@ -181,7 +181,8 @@ impl NodeHandle {
     ) -> Result<(), OperationError> {
         let index = self.propose(command, proposer, limit).await?;
         let mut applied = self.log.applied();
-        match tokio::time::timeout(limit, applied.wait_for(|it| it.index >= index)).await {
+        match tokio::time::timeout(limit, applied.wait_for(|applied| applied.index >= index)).await
+        {
             Ok(Ok(_)) => Ok(()),
             _ => Err(OperationError::MemberBehindLog),
         }

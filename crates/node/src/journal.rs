@@ -72,7 +72,10 @@ fn has_incident(state: &ClusterState, command: &Command) -> bool {
         return false;
     };
     let detail = EventDetail::Incident(incident.clone());
-    state.events.iter().any(|it| it.member == *member && it.at == *at && it.detail == detail)
+    state
+        .events
+        .iter()
+        .any(|event| event.member == *member && event.at == *at && event.detail == detail)
 }
 
 /// While this member leads, it keeps the list of absent members in the log equal to what it sees.
@@ -102,8 +105,9 @@ fn presence_change(view: &ClusterView<'_>, is_new: bool) -> Option<RecordPresenc
     state.all_members().filter(|_| view.raft.quorum).find_map(|(name, _)| {
         let is_present = view.recent_status(name).is_some();
         let age = view.status_of(name).map(|(_, age)| age);
-        let is_recent =
-            |it: &howdah_core::Event| it.member == *name && now.since(it.at) < REPEAT_AFTER;
+        let is_recent = |event: &howdah_core::Event| {
+            event.member == *name && now.since(event.at) < REPEAT_AFTER
+        };
         let is_unknown = || age.is_none() && (is_new || state.events.iter().any(is_recent));
         let differs = is_present == state.journal.absent.contains(name) && !is_unknown();
         differs.then(|| RecordPresence {

@@ -54,8 +54,9 @@ pub(crate) fn flapping(view: &ClusterView<'_>, started: WallTime) -> Option<Prob
     let since = started.max(clock::wall() - FLAPPING_TIME);
     let absence = EventDetail::Incident(Incident::Unreachable);
     let events = view.state.events.iter();
-    let count =
-        events.filter(|it| it.at > since && it.member == *view.me && it.detail == absence).count();
+    let count = events
+        .filter(|event| event.at > since && event.member == *view.me && event.detail == absence)
+        .count();
     (count >= FLAPPING_COUNT)
         .then_some(Problem::Flapping { count, minutes: FLAPPING_TIME.as_secs() / 60 })
 }

@@ -27,7 +27,8 @@ pub async fn run(node: Arc<NodeHandle>) {
     loop {
         let state = applied.borrow_and_update().state.clone();
         streams.retain(|name, (address, task)| {
-            let same = state.any_member(name).is_some_and(|it| it.control_address == *address);
+            let same =
+                state.any_member(name).is_some_and(|member| member.control_address == *address);
             if !same {
                 task.abort();
             }
@@ -63,8 +64,9 @@ async fn watch(node: Arc<NodeHandle>, name: MemberName) {
         if let Ok(stream) = opened {
             let receiving = receive(&node, &name, stream, timings.status_stream_silence);
             let mut applied = node.log.applied();
-            let has_other_ttl =
-                applied.wait_for(|it| it.state.timings().is_some_and(|now| now.ttl != timings.ttl));
+            let has_other_ttl = applied.wait_for(|applied| {
+                applied.state.timings().is_some_and(|now| now.ttl != timings.ttl)
+            });
             tokio::select! {
                 () = receiving => {}
                 Ok(_) = has_other_ttl => {}

@@ -35,7 +35,10 @@ impl CutOff {
 pub(super) fn problem(report: &ClusterReport, at: WallTime) -> NotifiedProblem {
     let me = &report.answered_by;
     let voters = report.voters;
-    let (code, what, remedy) = match report.why_apart().map(|it| ProblemReport::new(it, None)) {
+    let (code, what, remedy) = match report
+        .why_apart()
+        .map(|problem| ProblemReport::new(problem, None))
+    {
         Some(ProblemReport { code, what, remedy, .. }) => (code, what, remedy),
         None if voters.lacks_only_a_raft_leader() => (
             ProblemCode::NoRaftLeader,

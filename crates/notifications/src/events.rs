@@ -54,7 +54,7 @@ impl Events {
         }
         let is_running =
             |wanted: fn(&Operation) -> bool| policy::running(view.state, event.at).any(wanted);
-        let is_drill = is_running(|it| *it == Operation::Drill(DrillKind::Failover));
+        let is_drill = is_running(|operation| *operation == Operation::Drill(DrillKind::Failover));
         let (name, level) = match &event.detail {
             E::LeaderElected { .. } if is_drill => ("leader_changed", Level::Info),
             E::LeaderElected { .. } | E::LeadershipReclaimed => ("leader_changed", Level::Warning),

@@ -118,7 +118,7 @@ impl Envelope<'_> {
                 json!({ "content": self.message(&first), "allowed_mentions": { "parse": [] }, "flags": SUPPRESS_EMBEDS })
             }
             WebhookFormat::Alertmanager => {
-                notifications.iter().flat_map(|it| self.alerts(it)).collect()
+                notifications.iter().flat_map(|notification| self.alerts(notification)).collect()
             }
         }
     }
@@ -189,7 +189,7 @@ impl Envelope<'_> {
                 ],
             };
             for (name, value) in own {
-                if let Some(value) = value.filter(|it| !it.is_empty()) {
+                if let Some(value) = value.filter(|value| !value.is_empty()) {
                     labels[name] = value.into();
                 }
             }
@@ -211,7 +211,10 @@ impl Envelope<'_> {
             }
             Notification::Problem { earlier: severity, .. } => {
                 let open = alert(fields.level, fields.at, later(ALERT_LIFETIME));
-                [open].into_iter().chain(severity.map(|it| ended(it, fields.at))).collect()
+                [open]
+                    .into_iter()
+                    .chain(severity.map(|severity| ended(severity, fields.at)))
+                    .collect()
             }
             Notification::Resolved { problem, .. } => vec![ended(problem.severity, problem.at)],
         }

@@ -98,12 +98,12 @@ pub(super) fn is_consequence(code: &Code) -> bool {
 /// notification could not be delivered anyway.
 pub(super) fn is_news(problem: &ProblemReport, report: &ClusterReport) -> bool {
     use Code::*;
-    let has = |code| report.problems.iter().any(|it| it.code == code);
+    let has = |code| report.problems.iter().any(|problem| problem.code == code);
     let member = problem.member.as_ref().and_then(|name| report.any_member(name.as_str()));
     match problem.code {
         VotersMissing | NoMajority | NoRaftLeader | NotificationsFail => false,
         Maintenance | MaintenanceRequested | Fenced | Copying | Restoring => false,
-        Unreachable | Stopped => !member.is_some_and(|it| it.fenced),
+        Unreachable | Stopped => !member.is_some_and(|member| member.fenced),
         NotWritable => !(report.refuses_writes || has(CommitsWait) || has(Restoring)),
         _ => true,
     }
@@ -114,10 +114,11 @@ pub(super) fn is_unknown(code: &Code, member: Option<&MemberName>, report: &Clus
     if follows_leader(code) || matches!(main_code(code), Code::NoCandidate | Code::NotReplicating) {
         return report.not_serving().is_some();
     }
-    let member = member.and_then(|name| report.any_member(name.as_str())).filter(|it| !it.fenced);
-    member.is_some_and(|it| {
-        !it.state.is_up()
-            && (it.state == MemberState::Unreachable || *main_code(code) != Code::Unreachable)
+    let member =
+        member.and_then(|name| report.any_member(name.as_str())).filter(|member| !member.fenced);
+    member.is_some_and(|member| {
+        !member.state.is_up()
+            && (member.state == MemberState::Unreachable || *main_code(code) != Code::Unreachable)
     })
 }
 

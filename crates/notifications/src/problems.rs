@@ -58,7 +58,7 @@ fn is_reporter(view: &ClusterView<'_>, member: Option<&MemberName>) -> bool {
         return member.filter(is_reachable).or_else(|| names.find(is_reachable)) == Some(view.me);
     }
     let notifies = |name: &&MemberName| {
-        view.recent_status(name).is_some_and(|it| it.facts.notifies && it.has_quorum)
+        view.recent_status(name).is_some_and(|status| status.facts.notifies && status.has_quorum)
     };
     let raft_leader = view.raft.leader_name.clone().map(MemberName);
     raft_leader.as_ref().filter(notifies).or_else(|| names.find(notifies)) == Some(view.me)
@@ -77,11 +77,13 @@ fn notified(
     let prefix = problem.member.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
     let mut text = prefix + &problem.what;
     let mut remedy = plain(&problem.remedy);
-    let is_mentioned = |it: &&ProblemReport| {
+    let is_mentioned = |problem: &&ProblemReport| {
         is_absence(key)
-            && matches!(it.code, ProblemCode::NoCandidate | ProblemCode::NoSynchronousStandby)
+            && matches!(problem.code, ProblemCode::NoCandidate | ProblemCode::NoSynchronousStandby)
     };
-    text.extend(report.problems.iter().filter(is_mentioned).map(|it| format!("; {}", it.what)));
+    text.extend(
+        report.problems.iter().filter(is_mentioned).map(|problem| format!("; {}", problem.what)),
+    );
     [&mut text, &mut remedy].into_iter().for_each(clip);
     let code = problem.code.to_string();
     let member = problem.member.clone();
@@ -153,8 +155,11 @@ impl Problems {
             self.while_cut_off(view, &report, &open, now).into_iter().collect()
         };
         self.failed.retain(|_, at| view.now.since(*at) < RETRY_AFTER);
-        found.retain(|it| {
-            it.clone().record().is_none_or(|record| !self.failed.contains_key(&record.key))
+        found.retain(|notification| {
+            notification
+                .clone()
+                .record()
+                .is_none_or(|record| !self.failed.contains_key(&record.key))
         });
         let records = found.iter().cloned().filter_map(Notification::record);
         self.unrecorded.extend(records.map(|record| (record.key, record.problem)));
@@ -186,13 +191,19 @@ impl Problems {
         now: WallTime,
     ) -> Option<Notification> {
         // Without a majority, this member cannot see that a problem has ended.
-        self.reported.values_mut().filter(|it| it.is_open).for_each(|it| it.last_seen = view.now);
+        self.reported
+            .values_mut()
+            .filter(|reported| reported.is_open)
+            .for_each(|reported| reported.last_seen = view.now);
         let key = policy::absence_key(view.me);
         let is_due =
             self.cut_off.get_or_insert(CutOff::new(view.now)).is_due(view, open.contains_key(&key));
         let has_said_so = self.unrecorded.get(&key).is_some_and(Option::is_some);
         (is_due && !has_said_so && !view.state.fenced.contains(view.me)).then(|| {
-            let earlier = open.get(&key).map(|it| it.severity).filter(|it| *it != Severity::Error);
+            let earlier = open
+                .get(&key)
+                .map(|notified| notified.severity)
+                .filter(|severity| *severity != Severity::Error);
             Notification::Problem { key, problem: cut_off::problem(report, now), earlier }
         })
     }
@@ -203,19 +214,19 @@ impl Problems {
         open: &BTreeMap<String, NotifiedProblem>,
     ) -> BTreeMap<String, &'r ProblemReport> {
         let mut present = BTreeMap::new();
-        for problem in report.problems.iter().filter(|it| policy::is_news(it, report)) {
+        for problem in report.problems.iter().filter(|problem| policy::is_news(problem, report)) {
             present.entry(policy::key(problem)).or_insert(problem);
         }
         let absences: Vec<String> =
             present.keys().chain(open.keys()).filter(|key| is_absence(key)).cloned().collect();
         // The loss of the last synchronous standby must be named, by a message that was sent or is about to be.
-        let is_pending = present.iter().any(|(key, it)| {
-            is_absence(key) && !open.contains_key(key) && it.code != ProblemCode::Flapping
+        let is_pending = present.iter().any(|(key, problem)| {
+            is_absence(key) && !open.contains_key(key) && problem.code != ProblemCode::Flapping
         });
         let is_named = |problem: &ProblemReport| {
             problem.severity == Severity::Warning
                 || is_pending
-                || open.values().any(|it| it.text.contains(&problem.what))
+                || open.values().any(|notified| notified.text.contains(&problem.what))
         };
         present.retain(|key, problem| {
             let is_own = problem
@@ -233,7 +244,7 @@ impl Problems {
 
     fn count(&mut self, present: &BTreeMap<String, &ProblemReport>, step: Duration) {
         let is_present = |(key, severity): &(String, Severity)| {
-            present.get(key).is_some_and(|it| it.severity <= *severity)
+            present.get(key).is_some_and(|problem| problem.severity <= *severity)
         };
         self.lasted.retain(|id, lasted| {
             *lasted = if is_present(id) {
@@ -259,14 +270,14 @@ impl Problems {
         now: WallTime,
     ) -> Vec<Notification> {
         let begin = |(key, problem): (&String, &&ProblemReport)| {
-            let earlier = open.get(key).map(|it| it.severity);
+            let earlier = open.get(key).map(|notified| notified.severity);
             let counts_warnings = earlier.is_none() && self.lowest <= Level::Warning;
             let lasted = *self.lasted.get(&(
                 key.clone(),
                 if counts_warnings { Severity::Warning } else { problem.severity },
             ))?;
             // Errors are sorted first.
-            let is_due = earlier.is_none_or(|it| problem.severity < it)
+            let is_due = earlier.is_none_or(|severity| problem.severity < severity)
                 && Level::from(problem.severity) >= self.lowest
                 && lasted >= policy::patience(problem, view, now)
                 && is_reporter(view, problem.member.as_ref());

@@ -43,7 +43,7 @@ impl Cluster {
                 self.it.raft.quorum = self.cut_off != Some(name);
                 let found = problems.find(&self.it.view(), self.it.wall);
                 delivered.extend(found.iter().cloned().filter_map(Notification::record));
-                self.sent.extend(found.into_iter().map(|it| (*name, it)));
+                self.sent.extend(found.into_iter().map(|notification| (*name, notification)));
                 let has_quorum = self.it.raft.quorum;
                 for record in delivered.extract_if(.., |_| has_quorum) {
                     self.it.apply(record.clone());
@@ -223,7 +223,7 @@ fn texts_of_users_stay_text_in_each_format() {
         (WebhookFormat::Alertmanager, "/0/annotations/summary"),
     ] {
         let body = body(format, &text, None, false);
-        let shown = body.pointer(pointer).and_then(|it| it.as_str()).unwrap();
+        let shown = body.pointer(pointer).and_then(|value| value.as_str()).unwrap();
         assert!(!shown.contains(['@', '<']) && !shown.contains("]("), "{shown}");
         if matches!(format, WebhookFormat::Slack | WebhookFormat::Discord) {
             assert!(
@@ -239,8 +239,9 @@ fn texts_of_users_stay_text_in_each_format() {
 
 #[test]
 fn alertmanager_gets_the_same_labels_for_the_end_and_no_stale_severity() {
-    let [open, resolved] =
-        [false, true].map(|it| body(WebhookFormat::Alertmanager, "a", Some(Severity::Warning), it));
+    let [open, resolved] = [false, true].map(|is_resolved| {
+        body(WebhookFormat::Alertmanager, "a", Some(Severity::Warning), is_resolved)
+    });
     assert_eq!(open[0]["labels"], resolved[0]["labels"]);
     assert_eq!(open[0]["labels"]["key"], "main/clients_blocked/n1");
     assert_eq!(

@@ -73,7 +73,7 @@ mod tests {
         let texts = ["30", "1.5", "Thu, 01 Jan 1970 00:01:00 GMT", "-1", "NaN", "soon"];
         let expected = [Some(30_000), Some(1500), Some(59_000), None, None, None];
         assert_eq!(
-            texts.map(|text| retry_after(text, WallTime(1000)).map(|it| it.as_millis())),
+            texts.map(|text| retry_after(text, WallTime(1000)).map(|pause| pause.as_millis())),
             expected
         );
     }

@@ -64,11 +64,11 @@ pub fn redacted(text: &str, secrets: &[String]) -> String {
         PATTERNS.into_iter().map(compile).collect()
     });
     // The removal of one secret must not keep a pattern from finding another, so words are removed last.
-    let known = secrets
-        .iter()
-        .filter(|it| it.len() >= MIN_SECRET_BYTES && !ORDINARY_WORDS.contains(&it.as_str()));
+    let known = secrets.iter().filter(|secret| {
+        secret.len() >= MIN_SECRET_BYTES && !ORDINARY_WORDS.contains(&secret.as_str())
+    });
     let (words, others): (Vec<_>, Vec<_>) =
-        known.partition(|it| it.chars().all(char::is_alphabetic));
+        known.partition(|secret| secret.chars().all(char::is_alphabetic));
     let without = |text: String, secret: &String| text.replace(secret, REMOVED);
     let text = others.into_iter().fold(text.to_owned(), without);
     let replacement = format!("${{1}}{REMOVED}");
@@ -85,15 +85,16 @@ pub fn secrets(config: &Config, state: &ClusterState) -> Vec<String> {
     let roles = [&roles.superuser, &roles.replication, &roles.rewind, &config.pgbouncer.role]
         .into_iter()
         .chain(&roles.monitoring);
-    let paths = config.webhook.iter().map(|it| &it.path);
+    let paths = config.webhook.iter().map(|webhook| &webhook.path);
     let configured = roles
         .filter_map(|role| role.password.as_ref())
         .chain(&config.raft.password)
-        .chain(config.restapi.authentication.iter().map(|it| &it.password))
-        .chain(config.webhook.iter().flat_map(|it| &it.authorization))
+        .chain(config.restapi.authentication.iter().map(|credentials| &credentials.password))
+        .chain(config.webhook.iter().flat_map(|webhook| &webhook.authorization))
         .chain(paths.filter(|path| path.reveal().len() >= MIN_SECRET_PATH_BYTES))
         .map(Secret::reveal);
-    let generated = state.secrets.iter().flat_map(|it| [&*it.replication, &*it.rewind]);
+    let generated =
+        state.secrets.iter().flat_map(|secrets| [&*secrets.replication, &*secrets.rewind]);
     configured
         .chain(generated)
         .chain(state.backups.key.iter().map(|key| &*key.0))
@@ -160,8 +161,9 @@ mod tests {
             &token,
         ] {
             let shown = redacted(line, &["correct horse", "secret"].map(str::to_owned));
-            let leaks =
-                ["hunter2", "horse", &token[token.len() - 8..]].iter().any(|it| shown.contains(it));
+            let leaks = ["hunter2", "horse", &token[token.len() - 8..]]
+                .iter()
+                .any(|secret| shown.contains(secret));
             assert!(!leaks && shown.contains(REMOVED), "{shown}");
         }
     }

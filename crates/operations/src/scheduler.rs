@@ -27,10 +27,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn run(node: Arc<NodeHandle>) {
     let mut applied = node.log.applied();
     loop {
-        let waiting = applied.wait_for(|it| !it.state.schedule.is_empty()).await;
-        let Ok(schedule) = waiting.map(|it| it.state.schedule.clone()) else { return };
+        let waiting = applied.wait_for(|applied| !applied.state.schedule.is_empty()).await;
+        let Ok(schedule) = waiting.map(|applied| applied.state.schedule.clone()) else { return };
         let due = |entry: &Scheduled| entry.due_for(&node.me, &schedule);
-        let Some(entry) = schedule.iter().min_by_key(|it| due(it)) else { continue };
+        let Some(entry) = schedule.iter().min_by_key(|scheduled| due(scheduled)) else { continue };
         let left_ms = due(entry).0.saturating_sub(clock::wall().0);
         if left_ms > 0 {
             tokio::time::sleep(Duration::from_millis(left_ms).min(CHECK_INTERVAL)).await;
@@ -63,8 +63,11 @@ async fn claim(node: &NodeHandle, group: Vec<&Scheduled>) -> Vec<Scheduled> {
 pub async fn run_drills((node, postgres): (Arc<NodeHandle>, Arc<LocalPostgres>)) {
     let mut checked = clock::wall();
     loop {
-        let next =
-            node.config.drills.iter().filter_map(|(kind, it)| Some((it.next(checked)?, *kind)));
+        let next = node
+            .config
+            .drills
+            .iter()
+            .filter_map(|(kind, schedule)| Some((schedule.next(checked)?, *kind)));
         let Some((due, kind)) = next.min_by_key(|(due, _)| *due) else {
             return std::future::pending().await;
         };
@@ -89,7 +92,9 @@ fn scheduled_caller(node: &NodeHandle) -> Caller {
 
 async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
     node.problems.set(Detector::Schedule, None);
-    let is_late = entries.iter().any(|it| clock::wall().0.saturating_sub(it.at.0) > MAX_DELAY_MS);
+    let is_late = entries
+        .iter()
+        .any(|scheduled| clock::wall().0.saturating_sub(scheduled.at.0) > MAX_DELAY_MS);
     let obstacle = is_late
         .then_some(OperationError::TimeHasPassed)
         .or(node.state().admit(Request::Unattended).err());
@@ -111,7 +116,7 @@ async fn switch_over(node: &Arc<NodeHandle>, leader: &MemberName, candidate: Opt
     let limit = Duration::from_millis(MAX_DELAY_MS);
     node.wait_until(limit, |view| uncopied(view).is_none().then_some(())).await;
     let leader = leader.0.clone();
-    let candidate = candidate.map(|it| it.0.clone());
+    let candidate = candidate.map(|name| name.0.clone());
     if let Some(why) = node.with_view(uncopied).map(OperationError::MayLoseSlots) {
         perform(node, Skipped { operation: Operation::Switchover { candidate }, why }).await;
     } else {

@@ -45,7 +45,7 @@ pub fn sync_parent(path: &Path) -> Result<(), FileError> {
 
 /// Whether this is a data directory from `initdb --allow-group-access`, which a backup program of the group reads.
 pub fn allows_group(dir: &Path) -> bool {
-    fs::metadata(dir).is_ok_and(|it| it.permissions().mode() & 0o077 == 0o050)
+    fs::metadata(dir).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 == 0o050)
         && dir.join("PG_VERSION").exists()
 }
 
@@ -112,7 +112,7 @@ pub fn regenerate_all(files: &[(&Path, &str)]) -> Result<bool, FileError> {
         let has_changed = !changes.is_empty();
         for (path, is_new, work, thread) in changes {
             // At the limit of processes, no thread can be started.
-            let staged = thread.ok().and_then(|it| it.join().ok()).unwrap_or_else(work)?;
+            let staged = thread.ok().and_then(|thread| thread.join().ok()).unwrap_or_else(work)?;
             fs::rename(staged, path).context("rename to", path)?;
             if is_new {
                 sync_parent(path)?;

@@ -105,13 +105,17 @@ impl Hooks {
             ("bootstrap.post_bootstrap", &self.post_bootstrap),
         ];
         let others =
-            others.into_iter().filter_map(|(key, it)| Some((key.to_owned(), it.as_ref()?)));
+            others.into_iter().filter_map(|(key, script)| Some((key.to_owned(), script.as_ref()?)));
         let key = |callback: &Callback| format!("postgresql.callbacks.{}", callback.name());
+        let methods = self
+            .replica_methods
+            .iter()
+            .chain(&self.source_methods)
+            .map(|method| ("postgresql", method));
+        let methods = methods.chain(self.bootstrap.iter().map(|method| ("bootstrap", method)));
         let methods =
-            self.replica_methods.iter().chain(&self.source_methods).map(|it| ("postgresql", it));
-        let methods = methods.chain(self.bootstrap.iter().map(|it| ("bootstrap", it)));
-        let methods = methods.map(|(section, it)| (format!("{section}.{}", it.name), &it.script));
-        let callbacks = self.callbacks.iter().map(|(callback, it)| (key(callback), it));
+            methods.map(|(section, method)| (format!("{section}.{}", method.name), &method.script));
+        let callbacks = self.callbacks.iter().map(|(callback, script)| (key(callback), script));
         callbacks.chain(others).chain(methods).collect()
     }
 }

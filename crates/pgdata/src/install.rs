@@ -58,7 +58,7 @@ impl Search {
                 let dir = |major: u32| PathBuf::from(pattern.replace(MAJOR, &major.to_string()));
                 let newest = || {
                     (versions::OLDEST..=versions::NEWEST)
-                        .rfind(|it| dir(*it).join("postgres").is_file())
+                        .rfind(|major| dir(*major).join("postgres").is_file())
                 };
                 Some(dir(major.or_else(newest).unwrap_or(versions::NEWEST)))
             }

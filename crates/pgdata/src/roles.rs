@@ -138,7 +138,7 @@ fn verifier_of_generated(password: &Secret) -> String {
     );
     let key = |name: &[u8]| hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salted), name);
     let stored = digest::digest(&digest::SHA256, key(b"Client Key").as_ref());
-    let [salt, stored, server] =
-        [&salt[..], stored.as_ref(), key(b"Server Key").as_ref()].map(|it| STANDARD.encode(it));
+    let [salt, stored, server] = [&salt[..], stored.as_ref(), key(b"Server Key").as_ref()]
+        .map(|bytes| STANDARD.encode(bytes));
     format!("SCRAM-SHA-256$1:{salt}${stored}:{server}")
 }

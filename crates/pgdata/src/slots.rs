@@ -102,7 +102,7 @@ pub fn wanted_on_standby(state: &ClusterState, me: &MemberName) -> Vec<String> {
     let mut names = wanted(state, me);
     if !has_copies(state, me) {
         let downstream =
-            state.members.keys().filter(|it| cascade::upstreams(state, it).contains(me));
+            state.members.keys().filter(|name| cascade::upstreams(state, name).contains(me));
         let needed: Vec<String> = downstream.map(slot_name).collect();
         names.retain(|name| needed.contains(name));
     }
@@ -113,7 +113,7 @@ pub fn wanted_on_standby(state: &ClusterState, me: &MemberName) -> Vec<String> {
 pub fn retains(slot: &Slot, needed: Option<Lsn>, segment_size: u64) -> bool {
     let segment = |lsn: Lsn| lsn.0 / segment_size;
     // No standby has the segment that initdb has written, and no consumer has used a slot that is still there.
-    let needed = needed.map(segment).filter(|it| *it > 1);
+    let needed = needed.map(segment).filter(|segment| *segment > 1);
     slot.restart.is_some_and(|from| needed.is_none_or(|needed| segment(from) <= needed))
 }
 

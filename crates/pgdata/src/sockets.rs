@@ -63,7 +63,7 @@ fn is_taken(dir: &str, data_dir: &Path, port: u16) -> bool {
 pub fn admit_owner(dir: &Path, port: u16) {
     use std::os::unix::fs::PermissionsExt as _;
     let path = file(dir, port);
-    if std::fs::metadata(&path).is_ok_and(|it| it.permissions().mode() & 0o200 == 0) {
+    if std::fs::metadata(&path).is_ok_and(|metadata| metadata.permissions().mode() & 0o200 == 0) {
         // The next probe tries again.
         let _ = std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700));
     }
@@ -119,7 +119,7 @@ mod tests {
         }
         let (dirs, refusals) = usable("., ../missing, ../taken, \"../stale\", ./", &data, 5432);
         assert_eq!(dirs, [".", "../stale"]);
-        let causes: Vec<&str> = refusals.iter().map(|it| it.cause.0.as_str()).collect();
+        let causes: Vec<&str> = refusals.iter().map(|refusal| refusal.cause.0.as_str()).collect();
         assert_eq!(causes, ["No such file or directory", "another server has a socket there"]);
     }
 }

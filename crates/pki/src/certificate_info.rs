@@ -72,7 +72,8 @@ impl CertificateInfo {
             GeneralName::URI(uri) => Some(*uri),
             _ => None,
         });
-        let common_name = read.subject().iter_common_name().next().and_then(|it| it.as_str().ok());
+        let common_name =
+            read.subject().iter_common_name().next().and_then(|attribute| attribute.as_str().ok());
         Ok(Self {
             common_name: common_name.map(str::to_owned),
             identity: Identity::from_uris(uris),

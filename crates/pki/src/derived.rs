@@ -40,12 +40,14 @@ pub fn ensure(
         let key = hmac::Key::new(hmac::HMAC_SHA256, &std::fs::read(&to.ca_key).ok()?);
         Some(STANDARD.encode(hmac::sign(&key, format!("{scope}\0{password}").as_bytes())))
     };
-    let is_current = stamp().is_some_and(|now| files::read(&stamp_file).is_ok_and(|it| it == now));
+    let is_current =
+        stamp().is_some_and(|now| files::read(&stamp_file).is_ok_and(|stamp| stamp == now));
     let ca = match to.authority() {
         Ok(ca) if is_current => {
             let certificates = in_file(&paths.cert).unwrap_or_default();
-            let own =
-                certificates.first().filter(|it| it.identity.as_ref() == Ok(&request.identity));
+            let own = certificates
+                .first()
+                .filter(|certificate| certificate.identity.as_ref() == Ok(&request.identity));
             if own.is_some_and(|own| request.hosts.iter().all(|host| own.covers(host))) {
                 return Ok(());
             }

@@ -64,7 +64,7 @@ impl LogTail {
         self.skip_copied();
         let current = log_files(&self.data_dir);
         let new: Vec<PathBuf> =
-            current.iter().filter(|it| !self.followed.contains(it)).cloned().collect();
+            current.iter().filter(|path| !self.followed.contains(path)).cloned().collect();
         self.followed.extend(new);
         let mut text = String::new();
         self.followed.retain(|path| {

@@ -31,7 +31,7 @@ impl Connector {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
         lookups.retain(|server, _| servers.contains(&server.as_str()));
-        for server in servers.iter().filter(|it| it.parse::<SocketAddr>().is_err()) {
+        for server in servers.iter().filter(|server| server.parse::<SocketAddr>().is_err()) {
             let (lookup, last) =
                 lookups.entry((*server).to_owned()).or_insert_with(|| (Lookup::new(server), None));
             if last.is_none_or(|at| at.elapsed() >= LOOKUP_INTERVAL) {
@@ -59,7 +59,9 @@ pub async fn is_silent(server: &str) -> bool {
     use io::ErrorKind::{HostUnreachable, NetworkUnreachable, TimedOut};
     let Ok(addresses) = Lookup::new(server).addresses(CONNECT_TIMEOUT).await else { return false };
     let error = connect_to(&addresses).await.err();
-    error.is_some_and(|it| matches!(it.kind(), TimedOut | HostUnreachable | NetworkUnreachable))
+    error.is_some_and(|error| {
+        matches!(error.kind(), TimedOut | HostUnreachable | NetworkUnreachable)
+    })
 }
 
 async fn connect_to(addresses: &[SocketAddr]) -> io::Result<TcpStream> {

@@ -164,7 +164,8 @@ impl Proxy {
     /// Applies a new topology: resets sessions that are no longer permitted, and wakes waiting
     /// connections.
     pub fn update(&self, topology: &Topology) {
-        let servers: Vec<&str> = topology.members.iter().map(|it| it.address.as_str()).collect();
+        let servers: Vec<&str> =
+            topology.members.iter().map(|backend| backend.address.as_str()).collect();
         self.connector.set_servers(&servers);
         let current = self.routing.borrow().clone();
         let primary = self.primary_gate(current.primary.as_ref(), topology);
@@ -296,8 +297,12 @@ impl Proxy {
     pub async fn drain(&self, limit: Duration) {
         self.stop_accepting();
         let deadline = tokio::time::Instant::now() + limit;
-        let sessions =
-            || self.listeners.iter().map(|(_, it)| it.sessions().all().len()).sum::<usize>();
+        let sessions = || {
+            self.listeners
+                .iter()
+                .map(|(_, listener)| listener.sessions().all().len())
+                .sum::<usize>()
+        };
         while sessions() > 0 && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -88,7 +88,7 @@ impl Sessions {
     ) -> Option<&MemberName> {
         let numbers = self.by_client.range((client, 0)..=(client, u64::MAX));
         let mut newest_first =
-            numbers.rev().filter_map(|(_, it)| self.open.get(it).map(Box::as_ref));
+            numbers.rev().filter_map(|(_, id)| self.open.get(id).map(Box::as_ref));
         let may_be_canceled = |session: &&Session| {
             session.activity.unanswered_for() >= LONG_STATEMENT
                 && fitness(&session.server) != Fitness::Unusable

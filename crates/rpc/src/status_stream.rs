@@ -41,7 +41,8 @@ impl StatusSender {
 
     /// `with_texts` adds what members of version 0.1.0 can read.
     pub fn encode(&mut self, status: &Arc<MemberStatus>, with_texts: bool, now: Instant) -> Status {
-        if self.accepts_parts && self.known.as_ref().is_some_and(|it| Arc::ptr_eq(it, status)) {
+        if self.accepts_parts && self.known.as_ref().is_some_and(|known| Arc::ptr_eq(known, status))
+        {
             return Status { is_unchanged: true, ..Status::default() };
         }
         let length = status.wal_senders.len().max(status.slot_positions.len());

@@ -35,7 +35,7 @@ impl Answers {
         let RoutesResponse { epoch, renewals, ttl_ms, .. } = response;
         let reported = decode_leader(&response, sent);
         self.last.insert(address, (response, sent));
-        if self.last.values().any(|(it, _)| it.epoch > epoch) {
+        if self.last.values().any(|(routes, _)| routes.epoch > epoch) {
             return;
         }
         self.has_seen_primary |= reported.as_ref().is_some_and(|leader| leader.open);
@@ -51,11 +51,11 @@ impl Answers {
 
     fn leader(&self, now: BootInstant) -> Option<Leader> {
         let (leader, renewals) = self.lease.as_ref()?;
-        let ends_it = |it: &RoutesResponse| {
-            it.lease_ended && (it.epoch, it.renewals) >= (leader.epoch.0, *renewals)
+        let ends_it = |routes: &RoutesResponse| {
+            routes.lease_ended && (routes.epoch, routes.renewals) >= (leader.epoch.0, *renewals)
         };
         let has_ended = leader.until.is_some_and(|until| until <= now)
-            || self.last.values().any(|(it, _)| ends_it(it));
+            || self.last.values().any(|(routes, _)| ends_it(routes));
         (!has_ended).then(|| leader.clone())
     }
 
@@ -66,13 +66,18 @@ impl Answers {
 
     /// The best answer about the servers.
     fn best(&self, now: BootInstant) -> Option<&RoutesResponse> {
-        self.last.values().max_by_key(|it| Self::rank(it, now)).map(|(response, _)| response)
+        self.last
+            .values()
+            .max_by_key(|answer| Self::rank(answer, now))
+            .map(|(response, _)| response)
     }
 
     /// The addresses of the members that have answered. Those with a majority come first, and then the best.
     pub fn by_quality(&self, now: BootInstant) -> Vec<String> {
         let mut all: Vec<_> = self.last.iter().collect();
-        all.sort_by_key(|(_, it)| (it.0.quorum && now.since(it.1) <= RECENT, Self::rank(it, now)));
+        all.sort_by_key(|(_, answer)| {
+            (answer.0.quorum && now.since(answer.1) <= RECENT, Self::rank(answer, now))
+        });
         all.into_iter().rev().map(|(address, _)| address.clone()).collect()
     }
 
@@ -81,7 +86,8 @@ impl Answers {
     }
 
     pub fn why_not_ready(&self, now: BootInstant) -> Option<&'static str> {
-        if !self.last.values().any(|(it, at)| it.quorum && now.since(*at) <= UNREADY_AFTER) {
+        if !self.last.values().any(|(routes, at)| routes.quorum && now.since(*at) <= UNREADY_AFTER)
+        {
             return Some("it reaches no member that has contact with a majority");
         }
         (!self.has_seen_primary).then_some("it has not reached a primary yet")
@@ -134,7 +140,7 @@ mod tests {
     }
 
     fn leader(answers: &Answers, second: u64) -> String {
-        answers.topology(at(second)).leader.map(|it| it.name.0).unwrap_or_default()
+        answers.topology(at(second)).leader.map(|leader| leader.name.0).unwrap_or_default()
     }
 
     #[test]

@@ -123,7 +123,9 @@ async fn follow(
     let mut last_route = None;
     let (mut tasks, mut asked) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
     let start = |config| {
-        PgBouncers::start(config, Controller::SeparateProxy, |it| drop(tasks.spawn(it.run())))
+        PgBouncers::start(config, Controller::SeparateProxy, |pgbouncer| {
+            drop(tasks.spawn(pgbouncer.run()))
+        })
     };
     let mut pgbouncers = config.pgbouncer.as_ref().and_then(start);
     let request = watch::Sender::new(RoutesRequest {
@@ -224,7 +226,9 @@ async fn ask(
         let failure = match answer {
             Ok(Ok(response)) => {
                 known_version = response.get_ref().version;
-                answers.send_modify(|it| it.record(address.clone(), response.into_inner(), sent));
+                answers.send_modify(|answers| {
+                    answers.record(address.clone(), response.into_inner(), sent)
+                });
                 last_failure.clear();
                 continue;
             }

@@ -27,13 +27,13 @@ pub async fn run(context: Arc<Context>) {
             // Members on one machine, or behind one router, can have the same address.
             let is_own = |address: &IpAddr| {
                 let is_silent = |other| silent.iter().any(|(name, _)| name == other);
-                sources.borrow().iter().all(|(other, it)| it != address || is_silent(other))
+                sources.borrow().iter().all(|(other, ip)| ip != address || is_silent(other))
             };
             let address = sources.borrow().get(name).copied();
             let Some(address) = address.filter(is_own) else { continue };
             // A firewall can close one port, and a hanging process can let its queue fill.
             let has_failed = async {
-                let ports = addresses.iter().map(|it| howdah_proxy::is_silent(it));
+                let ports = addresses.iter().map(|address| howdah_proxy::is_silent(address));
                 futures::future::join_all(ports).await.into_iter().all(|is_silent| is_silent)
             };
             if let Err(why) = end_orphans(&context.postgres, address, has_failed).await {
@@ -48,6 +48,8 @@ fn silent_members(view: &ClusterView<'_>) -> Vec<(MemberName, [String; 2])> {
     let members = view.state.members.iter().filter(|_| view.own.is_primary());
     let silent = members.filter(|(name, _)| *name != view.me && view.recent_peer(name).is_none());
     silent
-        .map(|(name, it)| (name.clone(), [it.control_address.clone(), it.postgres_address.clone()]))
+        .map(|(name, member)| {
+            (name.clone(), [member.control_address.clone(), member.postgres_address.clone()])
+        })
         .collect()
 }

@@ -32,7 +32,7 @@ pub async fn run(context: Arc<Context>, proxy: Arc<Proxy>) {
         };
         tokio::select! {
             Ok(()) = configured.changed() => {}
-            () = async { drop(status.wait_for(|it| it.admits_clients != admitted).await) } => {}
+            () = async { drop(status.wait_for(|status| status.admits_clients != admitted).await) } => {}
             () = pause => {}
         }
     }

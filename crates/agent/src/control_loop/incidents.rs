@@ -49,7 +49,8 @@ impl ControlLoop {
         }
         let context = self.context.clone();
         let at = clock::wall();
-        if !self.must_fail && self.member.lease().deadline.is_some_and(|it| it <= clock::boot()) {
+        if !self.must_fail && self.member.lease().deadline.is_some_and(|time| time <= clock::boot())
+        {
             return context.node.record_incident(Incident::LeaseExpired, at);
         }
         tokio::spawn(async move {

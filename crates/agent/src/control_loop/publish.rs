@@ -121,7 +121,7 @@ impl ControlLoop {
                 .borrow()
                 .as_ref()
                 .filter(|_| is_primary)
-                .map(|it| it.clients.clone()),
+                .map(|activity| activity.clients.clone()),
             read_only_databases: match is_primary {
                 true => postgres.checks.read_only_databases.borrow().clone(),
                 false => Vec::new(),

@@ -163,7 +163,7 @@ async fn propose(context: &Context, command: Command, limit: Duration) -> Result
     // The Raft leader's answer usually arrives a moment before the entry. The member would then begin the same work again.
     let mut applied = context.node.log.applied();
     let limit = context.node.timings().rpc_timeout;
-    let _ = tokio::time::timeout(limit, applied.wait_for(|it| it.index >= index)).await;
+    let _ = tokio::time::timeout(limit, applied.wait_for(|applied| applied.index >= index)).await;
     Ok(())
 }
 

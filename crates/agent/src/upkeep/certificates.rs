@@ -168,7 +168,8 @@ impl CertificateKeeper {
     /// its old certificates, so a fault would otherwise be noticed only when it does not start.
     async fn check_for_others(&self, is_new: bool) -> Result<(), String> {
         let tls_store = self.tls_store.clone();
-        let of_postgres = self.postgres.as_ref().and_then(|it| it.configuration.settings().tls);
+        let of_postgres =
+            self.postgres.as_ref().and_then(|postgres| postgres.configuration.settings().tls);
         let checked = howdah_os::spawn_blocking(move || {
             // Only a warning: an operator may be replacing the files one after the other.
             if is_new && let Err(why) = check::own_chain(&tls_store) {

@@ -16,7 +16,7 @@ pub async fn run(context: Arc<Context>) {
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
         let end = Some(node.statuses.own().position)
-            .filter(|it| it.lsn.0 > 0 && !node.log.status().quorum);
+            .filter(|position| position.lsn.0 > 0 && !node.log.status().quorum);
         if end == std::mem::replace(&mut searched, end) {
             continue;
         }

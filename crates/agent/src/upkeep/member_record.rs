@@ -19,8 +19,9 @@ pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
     let mut applied = node.log.applied();
     let mut status = node.log.status_changes();
     let mut configured = node.current_config.subscribe();
-    let findings =
-        postgres.as_ref().map_or_else(watch::Sender::default, |it| it.checks.findings.clone());
+    let findings = postgres
+        .as_ref()
+        .map_or_else(watch::Sender::default, |postgres| postgres.checks.findings.clone());
     let mut new_findings = findings.subscribe();
     loop {
         let state = applied.borrow_and_update().state.clone();
@@ -86,7 +87,7 @@ fn next_command(
 /// In Kubernetes, the zone is that of the node. While it is not known, the recorded one stays, unless the pod has moved.
 fn add_zone(tags: &mut Tags, node: &NodeHandle, state: &ClusterState) {
     let recorded = state.any_member(&node.me).map(|member| &member.tags);
-    let recorded = recorded.filter(|it| it.other.get(NODE) == tags.other.get(NODE));
+    let recorded = recorded.filter(|known| known.other.get(NODE) == tags.other.get(NODE));
     let recorded = recorded.and_then(Tags::zone).filter(|_| node.config.finds_zone());
     let zone = node.observations.zone.lock().clone().or(recorded.map(str::to_owned));
     if let Some(zone) = zone.filter(|zone| !zone.is_empty()) {
@@ -99,7 +100,7 @@ fn keep_site(tags: &mut Tags, node: &NodeHandle, state: &ClusterState) {
     let refused = refusal_of_site(tags, node, state);
     if refused.is_some() {
         tags.other.remove(SITE);
-        let recorded = state.members.get(&node.me).and_then(|it| it.tags.other.get(SITE));
+        let recorded = state.members.get(&node.me).and_then(|member| member.tags.other.get(SITE));
         tags.other.extend(recorded.map(|site| (SITE.to_owned(), site.clone())));
     }
     node.problems.set(Detector::Site, refused);

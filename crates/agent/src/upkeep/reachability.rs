@@ -43,13 +43,15 @@ pub async fn run(context: Arc<Context>) {
                 let last = reached.get(&name).cloned();
                 let has_failed =
                     matches!(node.observations.tried_servers.lock().get(&name), Some(Some(_)));
-                if !has_failed && last.as_ref().is_some_and(|it| it.at.elapsed() < INTERVAL) {
+                if !has_failed
+                    && last.as_ref().is_some_and(|reached| reached.at.elapsed() < INTERVAL)
+                {
                     continue;
                 }
                 let Some(result) = try_server(&context, &name, last, has_failed).await else {
                     continue;
                 };
-                reached.extend(result.as_ref().ok().map(|it| (name.clone(), it.clone())));
+                reached.extend(result.as_ref().ok().map(|reached| (name.clone(), reached.clone())));
                 node.observations.tried_servers.lock().insert(name, result.err().map(Diagnostic));
             }
         }
@@ -59,7 +61,10 @@ pub async fn run(context: Arc<Context>) {
             sleep_until(clock::next_tick(TICK / 3)).await;
             if let Some(problem) = node.with_view(verdict) {
                 let is_closed = problem.is_some();
-                context.postgres.checks.update_findings(|it| it.set(Unfit::ClosedPort, is_closed));
+                context
+                    .postgres
+                    .checks
+                    .update_findings(|findings| findings.set(Unfit::ClosedPort, is_closed));
                 node.problems.set(Detector::Port, problem);
             }
         }
@@ -112,7 +117,8 @@ async fn try_server(
         return None;
     }
     // A standby cluster has only the roles of its source.
-    let needs_login = last.is_none_or(|it| it.server != server) && !state.is_standby_cluster();
+    let needs_login =
+        last.is_none_or(|reached| reached.server != server) && !state.is_standby_cluster();
     let mut cause = String::new();
     for _ in 0..if has_failed { 1 } else { ATTEMPTS } {
         let mut result = roles.try_port(name, CONNECT_LIMIT).await;

@@ -30,8 +30,9 @@ pub async fn run(context: Arc<Context>) {
     let mut old = context.node.state().settings.clone();
     loop {
         let in_force = context.settings_version.load(Ordering::Relaxed);
-        let changed = applied.wait_for(|it| it.state.settings_history.version() > in_force).await;
-        let Ok(state) = changed.map(|it| it.state.clone()) else { return };
+        let changed =
+            applied.wait_for(|applied| applied.state.settings_history.version() > in_force).await;
+        let Ok(state) = changed.map(|applied| applied.state.clone()) else { return };
         if let Err(why) = apply(&context, &old, &state.settings).await {
             tracing::debug!(%why, "cannot put the cluster-wide settings in force yet");
             tokio::time::sleep(RETRY_PAUSE).await;

@@ -79,7 +79,8 @@ fn refused(error: EditError) -> Answer {
     match error {
         EditError::Invalid(findings) => {
             let all: Vec<String> = findings.iter().map(Finding::message).collect();
-            let first = findings.first().map(|it| (&it.what, &it.key, &it.remedy));
+            let first =
+                findings.first().map(|finding| (&finding.what, &finding.key, &finding.remedy));
             let (error, field, remedy) =
                 first.map_or_else(Default::default, |(a, b, c)| (a.clone(), b.clone(), c.clone()));
             Answer::json(

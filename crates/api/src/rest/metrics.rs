@@ -83,7 +83,9 @@ impl Page<'_> {
         value: impl Fn(&MemberReport) -> Option<u64>,
     ) {
         self.head(metric, "gauge", help);
-        for (name, value) in members.iter().filter_map(|it| Some((&it.name, value(it)?))) {
+        for (name, value) in
+            members.iter().filter_map(|member| Some((&member.name, value(member)?)))
+        {
             self.sample(metric, &[("member", name.as_str())], value as f64);
         }
     }

@@ -194,7 +194,7 @@ async fn read_body(body: Body) -> Result<Bytes, Answer> {
     let body = body.map_err(|_| {
         Answer::error(408, "the body did not arrive in time", "send the request again")
     })?;
-    body.map(|it| it.to_bytes()).map_err(|why| match why.is::<LengthLimitError>() {
+    body.map(|collected| collected.to_bytes()).map_err(|why| match why.is::<LengthLimitError>() {
         true => Answer::too_large(MAX_BODY),
         false => Answer::bad(&why.to_string(), "send the request again"),
     })

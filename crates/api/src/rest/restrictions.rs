@@ -34,7 +34,8 @@ pub(super) async fn check(
     caller: &Caller,
     has_certificate: bool,
 ) -> Result<(), Answer> {
-    if !has_certificate && rest.config.certificates.as_ref().is_some_and(|it| it.clients.is_some())
+    if !has_certificate
+        && rest.config.certificates.as_ref().is_some_and(|files| files.clients.is_some())
     {
         return Err(Answer::error(
             403,

@@ -107,7 +107,7 @@ pub(super) fn as_patroni(answer: Answer, version: &str) -> Answer {
     *reported = json!(version);
     for place in ["/postmaster_start_time", "/xlog/replayed_timestamp"] {
         if let Some(time) = body.pointer_mut(place)
-            && let Some(at) = time.as_str().and_then(|it| it.parse::<jiff::Timestamp>().ok())
+            && let Some(at) = time.as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok())
         {
             *time = json!(at.strftime("%F %T%.6f+00:00").to_string());
         }
@@ -116,7 +116,10 @@ pub(super) fn as_patroni(answer: Answer, version: &str) -> Answer {
 }
 
 fn scheduled_restart(state: &ClusterState, member: &MemberName) -> Option<Value> {
-    let entry = state.schedule.iter().find(|it| !it.is_switchover() && it.member == *member)?;
+    let entry = state
+        .schedule
+        .iter()
+        .find(|scheduled| !scheduled.is_switchover() && scheduled.member == *member)?;
     Some(json!({ "schedule": rfc3339(entry.at) }))
 }
 
@@ -135,7 +138,7 @@ fn tags(tags: &BTreeMap<String, String>) -> Value {
 pub(super) fn cluster(view: &ClusterView<'_>) -> Value {
     let report = view.report_at(howdah_node::clock::wall());
     let members: Vec<Value> =
-        report.members.iter().map(|it| listed_member(view.state, it)).collect();
+        report.members.iter().map(|member| listed_member(view.state, member)).collect();
     let mut body = json!({ "members": members, "scope": report.scope });
     if report.paused {
         body["pause"] = json!(true);
@@ -193,7 +196,8 @@ fn scheduled_switchover(report: &ClusterReport) -> Option<Value> {
     if let Some((from, to)) = &report.switchover {
         return Some(json!({ "from": from, "to": to }));
     }
-    let entry = report.scheduled.iter().find(|it| it.kind == ScheduledKind::Switchover)?;
+    let entry =
+        report.scheduled.iter().find(|scheduled| scheduled.kind == ScheduledKind::Switchover)?;
     Some(json!({ "at": rfc3339(entry.at), "from": entry.member, "to": entry.candidate }))
 }
 

@@ -48,7 +48,7 @@ fn refused(rest: &Rest, answer: &Answer) -> Response {
     let fields: BTreeMap<String, String> = serde_json::from_str(&answer.body).unwrap_or_default();
     let texts = ["error", "remedy"]
         .into_iter()
-        .filter_map(|key| fields.get(key).filter(|it| !it.is_empty()).cloned());
+        .filter_map(|key| fields.get(key).filter(|value| !value.is_empty()).cloned());
     let title = if answer.code == 404 { "Not found" } else { "Refused" };
     html(answer.code, forms::error(scope, title, &texts.collect::<Vec<_>>().join(": ")))
 }
@@ -150,8 +150,9 @@ fn set_token(headers: &mut HeaderMap, token: &str) -> bool {
 fn use_cookie(rest: &Rest, headers: &mut HeaderMap) -> bool {
     let prefix = format!("{}=", cookie_name(rest));
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let token =
-        cookies.flat_map(|all| all.split(';')).find_map(|it| it.trim().strip_prefix(&prefix));
+    let token = cookies
+        .flat_map(|all| all.split(';'))
+        .find_map(|cookie| cookie.trim().strip_prefix(&prefix));
     token.map(str::to_owned).is_some_and(|token| set_token(headers, &token))
 }
 
@@ -162,7 +163,7 @@ fn with_cookie(rest: &Rest, token: &str, more: &str) -> Response {
     let mut response = redirect("./");
     response
         .headers_mut()
-        .extend(HeaderValue::from_str(&cookie).ok().map(|it| (header::SET_COOKIE, it)));
+        .extend(HeaderValue::from_str(&cookie).ok().map(|header| (header::SET_COOKIE, header)));
     response
 }
 

@@ -13,7 +13,9 @@ const HEIGHT: u64 = 100;
 const MIN_SCALE: u32 = 4;
 
 pub(super) fn section(clients: &ClientsPart, visitor: &Visitor) -> Markup {
-    let is_known = |it: &ClientFigure| it.value.is_some() || it.history.iter().any(Option::is_some);
+    let is_known = |figure: &ClientFigure| {
+        figure.value.is_some() || figure.history.iter().any(Option::is_some)
+    };
     html! {
         @if clients.figures.iter().any(is_known) {
             section #clients aria-labelledby="clients-title" {
@@ -48,7 +50,7 @@ fn figure(figure: &ClientFigure) -> Markup {
 fn outline(history: &[Option<u32>], scale: u32) -> String {
     let mut path = format!("M{} {HEIGHT}", HISTORY_POINTS.saturating_sub(history.len()));
     let height = |value: &Option<u32>| {
-        value.map_or(0, |it| 3 + u64::from(it) * (HEIGHT - 3) / u64::from(scale))
+        value.map_or(0, |value| 3 + u64::from(value) * (HEIGHT - 3) / u64::from(scale))
     };
     for run in history.chunk_by(|one, next| height(one) == height(next)) {
         let _ = write!(path, "V{}h{}", HEIGHT - height(&run[0]), run.len());

@@ -13,7 +13,7 @@ pub fn page(overview: &Overview, visitor: &Visitor) -> String {
     let others = overview
         .members
         .iter()
-        .filter(|it| it.name != overview.seen_from && visitor.links.include(&it.page));
+        .filter(|row| row.name != overview.seen_from && visitor.links.include(&row.page));
     let advises_ui = visitor.links != Links::None && others.clone().next().is_none();
     let body = html! {
         p #disconnected role="alert" hidden {

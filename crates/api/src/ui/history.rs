@@ -21,8 +21,8 @@ pub(super) fn terms(overview: &Overview) -> Markup {
             (from.0.saturating_sub(first.from.0) as f64 * 100.0 / whole_ms).min(100.0 - width);
         html! { rect class=(class) x=(format!("{left:.1}%")) width=(format!("{width:.1}%")) height="100%" {} }
     };
-    let shown = overview.leadership.as_ref().map(|it| it.epoch);
-    let outage_ms: u64 = overview.outages.iter().map(|it| it.duration_ms).sum();
+    let shown = overview.leadership.as_ref().map(|leadership| leadership.epoch);
+    let outage_ms: u64 = overview.outages.iter().map(|outage| outage.duration_ms).sum();
     html! {
         section #history aria-labelledby="history-title" {
             div.heading { h2 #history-title { "Leader history " small { "since " (time(first.from, overview.now)) " UTC" } } }

@@ -34,8 +34,9 @@ pub(super) fn table(overview: &Overview, visitor: &Visitor) -> Markup {
 }
 
 fn rows(member: &MemberRow, visitor: &Visitor) -> Markup {
-    let clients = |it: Usage| (it.used.to_string(), format!("of {}", it.limit));
-    let disk = |it: Usage| (format!("{} %", it.percent()), format!("of {}", size(it.limit)));
+    let clients = |usage: Usage| (usage.used.to_string(), format!("of {}", usage.limit));
+    let disk =
+        |usage: Usage| (format!("{} %", usage.percent()), format!("of {}", size(usage.limit)));
     html! {
         tbody class=(member.level.name()) {
             tr {

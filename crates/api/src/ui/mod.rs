@@ -53,7 +53,7 @@ impl Links {
     fn include(self, address: &str) -> bool {
         let is_private = ["https://", "http://127.", "http://localhost:", "http://[::1]"]
             .iter()
-            .any(|it| address.starts_with(it));
+            .any(|prefix| address.starts_with(prefix));
         self == Self::All || self == Self::Private && is_private
     }
 }

@@ -93,7 +93,7 @@ pub fn file(name: &str) -> Option<Response> {
         _ => {}
     }
     let level = name.strip_prefix("icon-")?.strip_suffix(".svg")?;
-    let color = match Level::ALL.into_iter().find(|it| it.name() == level)? {
+    let color = match Level::ALL.into_iter().find(|known| known.name() == level)? {
         Level::Ok => "#1f9d5b",
         Level::Info => "#3b7ddd",
         Level::Warning => "#d98a00",

@@ -45,7 +45,12 @@ fn wanted(view: &ClusterView<'_>) -> Vec<Pod> {
             _ => None,
         };
         let takes_writes = if leads { name == view.me } else { role.is_some() };
-        Pod { name: name.clone(), role, takes_writes, incarnation: status.map(|it| it.incarnation) }
+        Pod {
+            name: name.clone(),
+            role,
+            takes_writes,
+            incarnation: status.map(|status| status.incarnation),
+        }
     };
     // An agent that has just started knows nothing of the others, which does not make them unreachable.
     let is_new = view.peers.is_empty();
@@ -77,7 +82,7 @@ pub async fn run(node: Arc<NodeHandle>) {
             _ => RETRY_PAUSE,
         };
         let lasting =
-            result.err().filter(|_| failing_since.is_some_and(|it| it.elapsed() > TOLERATED));
+            result.err().filter(|_| failing_since.is_some_and(|time| time.elapsed() > TOLERATED));
         let problem = lasting.map(|why| Problem::PodsNotLabeled(Diagnostic(why.to_string())));
         node.problems.set(Detector::PodLabels, problem);
         node.wait_until(pause, |view| (wanted(view) != pods).then_some(())).await;
@@ -111,8 +116,9 @@ mod tests {
 
     #[test]
     fn only_a_leader_with_a_majority_labels_and_a_silent_member_has_no_role() {
-        let roles =
-            |it: &Situation| Vec::from_iter(super::wanted(&it.view()).iter().map(|pod| pod.role));
+        let roles = |situation: &Situation| {
+            Vec::from_iter(super::wanted(&situation.view()).iter().map(|pod| pod.role))
+        };
         assert_eq!(roles(&Situation::healthy()), []);
         let mut it = Situation { me: "n1".into(), ..Situation::healthy() };
         it.silence("n2", 6000);

@@ -130,15 +130,19 @@ impl Release {
                 Err(Refusal::RemovalWhileDown(surplus.join(", ")))
             };
         };
-        let data = status.members.iter().find_map(|it| it.server_version).map(|it| it / 10_000);
+        let data = status
+            .members
+            .iter()
+            .find_map(|member| member.server_version)
+            .map(|version| version / 10_000);
         self.check_versions(data, majors)?;
         if self.supervised || self.hibernates || status.leader.is_none() {
             return Ok(());
         }
         // A StatefulSet waits only for the pods that it has replaced already.
         let mut in_order = self.members().rev().filter_map(|name| status.any_member(name));
-        let next = in_order.find(|it| it.is_ready && !self.is_current(it));
-        match next.zip(in_order.find(|it| !it.is_ready)) {
+        let next = in_order.find(|member| member.is_ready && !self.is_current(member));
+        match next.zip(in_order.find(|member| !member.is_ready)) {
             Some((next, down)) => {
                 Err(Refusal::MemberDown { down: down.name.0.clone(), next: next.name.0.clone() })
             }
@@ -198,7 +202,7 @@ mod tests {
     #[test]
     fn an_update_stops_no_second_member() {
         let (old, new) = (release(3, "old"), release(3, "new"));
-        let check = |it: &Release, down| it.check(&old, Some(&status(down)), &[17]);
+        let check = |release: &Release, down| release.check(&old, Some(&status(down)), &[17]);
         assert_eq!(
             check(&new, "n2"),
             Err(Refusal::MemberDown { down: "n2".into(), next: "n3".into() })

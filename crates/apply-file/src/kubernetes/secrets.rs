@@ -99,8 +99,8 @@ impl<'a> Secret<'a> {
 
     /// As a member reads it from its file.
     fn password(&self) -> Result<String, SecretError> {
-        let text = self.text("password").map(|it| it.trim_end_matches(['\r', '\n']).to_owned());
-        text.filter(|it| !it.is_empty())
+        let text = self.text("password").map(|text| text.trim_end_matches(['\r', '\n']).to_owned());
+        text.filter(|text| !text.is_empty())
             .ok_or_else(|| SecretError::NoPassword(self.name.to_owned()))
     }
 
@@ -134,7 +134,7 @@ impl<'a> Secret<'a> {
         let owner = self
             .object
             .as_ref()
-            .and_then(|it| it["metadata"]["ownerReferences"][0]["kind"].as_str());
+            .and_then(|object| object["metadata"]["ownerReferences"][0]["kind"].as_str());
         owner.map_or(Ok(()), |kind| {
             Err(SecretError::OtherOwner { name: self.name.to_owned(), kind: kind.to_owned() })
         })
@@ -180,7 +180,7 @@ pub async fn ensure(release: &Release) -> Result<Vec<String>, SecretError> {
             Some(_) => secret.password()?,
             None => Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH),
         };
-        let mut keys = login.as_ref().map(|it| it.keys(&password)).unwrap_or_default();
+        let mut keys = login.as_ref().map(|login| login.keys(&password)).unwrap_or_default();
         keys.insert("password", password);
         done.extend(secret.set(&release.scope, keys).await?);
     }
@@ -195,8 +195,11 @@ async fn publish_ca(
 ) -> Result<Option<String>, SecretError> {
     let raft = Secret::get(&release.raft_secret).await?;
     let password = raft.password()?;
-    let source =
-        raft.object.iter().filter_map(|it| it["metadata"]["resourceVersion"].as_str()).collect();
+    let source = raft
+        .object
+        .iter()
+        .filter_map(|object| object["metadata"]["resourceVersion"].as_str())
+        .collect();
     if ca.text(SOURCE).as_ref() == Some(&source) {
         return ca.set(&release.scope, Keys::new()).await;
     }

@@ -99,7 +99,8 @@ impl PgBackRest {
                 self.judge_page_errors(&info, label).await?;
             }
         }
-        let damaged = segments.iter().filter(|it| it.is_damaged || known.contains(&it.name));
+        let damaged =
+            segments.iter().filter(|segment| segment.is_damaged || known.contains(&segment.name));
         let mut damaged: BTreeSet<String> = damaged.map(|segment| segment.name.clone()).collect();
         damaged.extend(known.iter().filter(|_| only.is_some()).cloned());
         self.record_segments(&info, DAMAGED_WAL, &damaged).await?;

@@ -172,7 +172,7 @@ impl Local {
                 add("gcs-bucket", bucket.clone());
                 add("gcs-key-type", if key_file.is_some() { "service" } else { "auto" }.to_owned());
                 key_file.iter().for_each(|file| add("gcs-key", text(file)));
-                endpoint.into_iter().for_each(|it| add("gcs-endpoint", it));
+                endpoint.into_iter().for_each(|endpoint| add("gcs-endpoint", endpoint));
             }
             Store::Azure { container, account, key } => {
                 add("type", "azure".to_owned());
@@ -180,7 +180,7 @@ impl Local {
                 add("azure-account", account.clone());
                 add("azure-key", secret(key));
                 add("azure-uri-style", uri_style.to_owned());
-                endpoint.into_iter().for_each(|it| add("azure-endpoint", it));
+                endpoint.into_iter().for_each(|endpoint| add("azure-endpoint", endpoint));
             }
         }
         backup.endpoint_ca.iter().for_each(|file| add("storage-ca-file", text(file)));

@@ -204,7 +204,7 @@ impl Stanza {
     /// What is known without a listing.
     pub(super) fn contents(&self) -> Contents {
         let mut contents = Contents {
-            major: self.archive_id().split('-').next().and_then(|it| it.parse().ok()),
+            major: self.archive_id().split('-').next().and_then(|major| major.parse().ok()),
             system_identifier: self.db.last().map_or(0, |db| db.system_identifier),
             segment_size: self.segment_size(),
             ..Contents::default()

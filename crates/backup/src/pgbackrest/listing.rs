@@ -39,7 +39,7 @@ impl PgBackRest {
         contents.history_files = names.iter().filter_map(|name| timeline_of(name)).collect();
         let directories: Vec<Directory> = names.iter().filter_map(|name| directory(name)).collect();
         let labels: Vec<String> =
-            info.labels().filter(|it| stored.contains(*it)).map(str::to_owned).collect();
+            info.labels().filter(|label| stored.contains(*label)).map(str::to_owned).collect();
         let ((segments, has_all_wal), (deleted, has_all_backups)) = tokio::try_join!(
             self.segments(&dir, (&directories, contents.segment_size), scope),
             self.without_manifest(&labels, scope)

@@ -39,7 +39,8 @@ pub fn cause(output: &str) -> String {
     }
     // `archive-get` logs the cause as a warning.
     let is_summary = error.trim_end().ends_with("unable to find a valid repository");
-    let error = before.rsplit_once("WARN: ").filter(|_| is_summary).map_or(error, |(_, it)| it);
+    let error =
+        before.rsplit_once("WARN: ").filter(|_| is_summary).map_or(error, |(_, warning)| warning);
     let text = match error.split_once("HTTP request failed with ") {
         Some((_, http)) => http_error(http),
         None if is_wrong_key(error) => WRONG_KEY.to_owned(),
@@ -76,8 +77,8 @@ fn http_error(text: &str) -> String {
         between("<Code>", "<"),
         between("<Message>", "<").or_else(|| between("\"message\": \"", "\"")),
     ];
-    let details = details.into_iter().flatten().filter_map(|it| it.lines().next());
-    let details: String = details.flat_map(|it| [": ", it.trim_end_matches('.')]).collect();
+    let details = details.into_iter().flatten().filter_map(|detail| detail.lines().next());
+    let details: String = details.flat_map(|detail| [": ", detail.trim_end_matches('.')]).collect();
     let hint = match status.get(..3) {
         Some("401" | "403") => "; check the credentials and their permissions",
         Some("404") => "; check backup.destination_path, and create the bucket",
@@ -93,7 +94,7 @@ fn http_error(text: &str) -> String {
 /// The progress in a line such as `DETAIL: backup file /data/base/1/2 (8KB, 12.34%) checksum …`.
 pub fn percent(line: &str) -> Option<f64> {
     let number = line.split_once("DETAIL: ")?.1.rsplit_once("%)")?.0.rsplit(' ').next()?;
-    number.parse().ok().filter(|it| (0.0..=100.0).contains(it))
+    number.parse().ok().filter(|percent| (0.0..=100.0).contains(percent))
 }
 
 /// The file in a warning about its pages. pgBackRest also expects pages in files that are not those of a relation.

@@ -144,7 +144,8 @@ impl<'a, E: Engine> Feed<'a, E> {
         let start = self.route.backup.start;
         let fetch = |segment| self.fetch(self.name(segment), &self.spool);
         let damaged = self.route.damaged;
-        let intact = path.segments_from(start).take_while(move |it| Some(it.lsn) != damaged);
+        let intact =
+            path.segments_from(start).take_while(move |position| Some(position.lsn) != damaged);
         let mut fetched =
             futures::stream::iter(intact).map(fetch).buffered(self.site.jobs as usize);
         let mut cursor = RecordCursor::new(start);
@@ -153,7 +154,7 @@ impl<'a, E: Engine> Feed<'a, E> {
         loop {
             let found = fetched.next().await.unwrap_or(Ok(false));
             // PostgreSQL reads ahead, so a segment that fails may be after the target.
-            let mut has_ended = !found.as_ref().is_ok_and(|it| *it);
+            let mut has_ended = !found.as_ref().is_ok_and(|is_found| *is_found);
             let is_lost = has_ended && fetched_until.lsn < self.route.archived_until;
             let lost = || format!("the archive lacks the segment {}", self.name(fetched_until));
             *self.failure.lock() = found.err().map(|why| why.0).or_else(|| is_lost.then(lost));
@@ -224,7 +225,9 @@ impl<'a, E: Engine> Feed<'a, E> {
         let mut has_begun = false;
         while let Some(name) = requests.next_line().await.context("read", &self.spool)? {
             let timeline = history::timeline_of(&name);
-            if timeline.is_some_and(|it| path.contains(Position { timeline: it, lsn: Lsn(0) })) {
+            if timeline
+                .is_some_and(|number| path.contains(Position { timeline: number, lsn: Lsn(0) }))
+            {
                 self.fetch(name, &wal_dir).await?;
             } else if let Some(wanted) = self.segment_of(&name) {
                 while given.back().is_none_or(|last: &Position| last.lsn < wanted.lsn)
@@ -250,7 +253,8 @@ impl<'a, E: Engine> Feed<'a, E> {
     fn segment_of(&self, name: &str) -> Option<Position> {
         let path = self.route.path;
         let (timeline, number) = segment_of(name, path.segment_size)?;
-        Some(path.segment(Lsn(number * path.segment_size))).filter(|it| it.timeline == timeline)
+        Some(path.segment(Lsn(number * path.segment_size)))
+            .filter(|position| position.timeline == timeline)
     }
 
     async fn remove_replayed(&self, given: &mut VecDeque<Position>, wanted: Lsn) -> Result<()> {
@@ -263,7 +267,7 @@ impl<'a, E: Engine> Feed<'a, E> {
             keeps
         });
         let remove =
-            move || replayed.iter().try_for_each(|it| files::remove_if_there(it).map(drop));
+            move || replayed.iter().try_for_each(|path| files::remove_if_there(path).map(drop));
         Ok(howdah_os::spawn_blocking(remove).await??)
     }
 

@@ -71,7 +71,7 @@ impl Notes {
 
     /// Whether PostgreSQL may read this WAL again after it has replayed it.
     pub fn is_needed(&self, wal: &Range<Lsn>) -> bool {
-        let overlaps = |it: &Range<Lsn>| it.start < wal.end && wal.start < it.end;
+        let overlaps = |range: &Range<Lsn>| range.start < wal.end && wal.start < range.end;
         wal.end > self.last || self.first.iter().chain(self.prepared.values()).any(overlaps)
     }
 }

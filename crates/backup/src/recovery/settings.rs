@@ -61,7 +61,9 @@ impl Settings {
         failure: &BackupError,
     ) -> Option<Self> {
         let mut better = self.clone();
-        if ["prepared transactions", "out of shared memory"].iter().any(|it| failure.0.contains(it))
+        if ["prepared transactions", "out of shared memory"]
+            .iter()
+            .any(|phrase| failure.0.contains(phrase))
         {
             better.limits = highest(self.limits, needed);
         } else if failure.0.contains("resource manager with ID") {
@@ -101,7 +103,7 @@ pub(super) fn highest(one: [u32; 5], other: [u32; 5]) -> [u32; 5] {
 async fn libraries(install: &Install, data_dir: &Path) -> String {
     let tool = install.tool("postgres").arg("-C").arg("shared_preload_libraries");
     let shown = tool.arg("-D").arg(data_dir).run(|_| ()).await;
-    shown.map(|it| it.stdout.trim().to_owned()).unwrap_or_default()
+    shown.map(|finished| finished.stdout.trim().to_owned()).unwrap_or_default()
 }
 
 pub(super) fn parameters(path: &WalPath, until: Until<'_>) -> BTreeMap<String, String> {

@@ -89,7 +89,7 @@ impl Worker {
                 break;
             }
             let pushed = self.push_segments(epoch, seen, &path, end).await;
-            if self.own_archive(&self.node.state()).is_some_and(|it| it.next == seen) {
+            if self.own_archive(&self.node.state()).is_some_and(|archive| archive.next == seen) {
                 failures += 1;
                 if failures == LAST_ATTEMPTS {
                     let cause =
@@ -115,7 +115,7 @@ impl Worker {
     }
 
     async fn report_if_slow(&self) -> Result<()> {
-        let next = || self.own_archive(&self.node.state()).map(|it| it.next);
+        let next = || self.own_archive(&self.node.state()).map(|archive| archive.next);
         loop {
             let before = next();
             sleep(SLOW).await;
@@ -124,7 +124,7 @@ impl Worker {
                 .lock()
                 .as_ref()
                 .and_then(|facts| facts.store(&self.config.destination))
-                .is_some_and(|it| it.archive_error.is_some());
+                .is_some_and(|facts| facts.archive_error.is_some());
             if next() == before && !has_error {
                 self.publish_store(|facts| facts.is_slow = true);
                 self.report_failure(format!("a segment takes more than {} s", SLOW.as_secs()));
@@ -193,7 +193,9 @@ impl Worker {
         end: Lsn,
     ) -> Result<()> {
         let _alone = self.pushing.lock().await;
-        let is_due = |it: &Position| it.timeline == first.timeline && path.after(*it).lsn <= end;
+        let is_due = |position: &Position| {
+            position.timeline == first.timeline && path.after(*position).lsn <= end
+        };
         let push = |segment: Position| async move {
             let Some(file) = self.outgoing(segment, path).await? else { return Ok(None) };
             self.engine()?.push(&file.path).await.map(|()| Some(segment))
@@ -217,7 +219,7 @@ impl Worker {
         let mut helper = None;
         let mut deadline = Instant::now() + MISSING_LIMIT;
         let is_archived = self.node.until(|view| {
-            if self.own_archive(view.state).is_none_or(|it| it.next != segment) {
+            if self.own_archive(view.state).is_none_or(|archive| archive.next != segment) {
                 return Some(true);
             }
             let mut able = view.backup_facts();

@@ -23,7 +23,7 @@ const RESTARTPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// `gap` is the one that the archive had when the backup began.
 fn why_futile(view: &ClusterView<'_>, run: &Run, gap: Option<Lsn>) -> Option<String> {
-    let Some(record) = view.state.held().filter(|it| it.epoch == run.epoch) else {
+    let Some(record) = view.state.held().filter(|record| record.epoch == run.epoch) else {
         return Some("the leader has changed".to_owned());
     };
     let archive = view.state.backups.archive_in(run.store.as_deref())?;
@@ -41,7 +41,7 @@ impl Worker {
         (run, full): (&Run, bool),
         meter: &Meter<'_>,
     ) -> Result<Done> {
-        let gap = self.own_archive(&self.node.state()).and_then(|it| it.gap);
+        let gap = self.own_archive(&self.node.state()).and_then(|archive| archive.gap);
         let damaged = tokio::select! {
             result = self.copy_intact_files(engine, full, meter) => result?,
             why = self.node.until(|view| why_futile(view, run, gap)) => return Err(BackupError(why)),
@@ -72,7 +72,7 @@ impl Worker {
         let damaged = self.copy_files(engine, full, meter).await?;
         let newest = engine.backups().await?.pop();
         let Some(newest) =
-            newest.filter(|it| damaged.is_empty() && it.flaw == Some(Flaw::DamagedPages))
+            newest.filter(|backup| damaged.is_empty() && backup.flaw == Some(Flaw::DamagedPages))
         else {
             return Ok(damaged);
         };
@@ -95,14 +95,14 @@ impl Worker {
         let order = BackupOrder {
             // An incremental backup would inherit the flaw, or depend on the backup of a copy of the cluster.
             full: full
-                || previous.as_ref().is_some_and(|it| {
-                    it.flaw.is_some()
-                        || it.stop.timeline > timeline
-                        || state.is_foreign_in_archive(it.stop.timeline)
+                || previous.as_ref().is_some_and(|backup| {
+                    backup.flaw.is_some()
+                        || backup.stop.timeline > timeline
+                        || state.is_foreign_in_archive(backup.stop.timeline)
                 }),
             primary: self.remote_primary().await?,
             database: self.database().await?,
-            previous: previous.as_ref().map(|it| it.label.as_str()),
+            previous: previous.as_ref().map(|backup| backup.label.as_str()),
         };
         engine.backup(order, &|percent| meter.set(Phase::StoringFiles, percent)).await
     }
@@ -110,7 +110,8 @@ impl Worker {
     /// `None` on the leader.
     async fn remote_primary(&self) -> Result<Option<Remote>> {
         let state = self.node.state();
-        let Some(leader) = state.held().map(|it| &it.holder).filter(|it| **it != self.node.me)
+        let Some(leader) =
+            state.held().map(|record| &record.holder).filter(|name| **name != self.node.me)
         else {
             return Ok(None);
         };
@@ -150,7 +151,7 @@ impl Worker {
 
     async fn until_replay_stalls(&self, meter: &Meter<'_>) -> BackupError {
         let behind = |view: &ClusterView<'_>| {
-            view.own.replay_lsn.filter(|it| view.own.in_recovery && Some(*it) < view.leader_lsn())
+            view.own.replay_lsn.filter(|lsn| view.own.in_recovery && Some(*lsn) < view.leader_lsn())
         };
         loop {
             let before = self.node.with_view(behind);

@@ -65,9 +65,9 @@ impl Worker {
         let leads = self.node.with_view(own_epoch) == Some(epoch);
         let foreign =
             outline.history_files.last().copied().filter(|timeline| leads && is_foreign(timeline));
-        if let Some(timeline) =
-            foreign.filter(|it| !state.is_foreign_in_archive(*it) && state.feature_level >= V0_5_0)
-        {
+        if let Some(timeline) = foreign.filter(|timeline| {
+            !state.is_foreign_in_archive(*timeline) && state.feature_level >= V0_5_0
+        }) {
             propose(&self.node, BackupCommand::AvoidTimeline { epoch, timeline }).await?;
         }
         self.report(Detector::ForeignTimeline, foreign.map(BackupProblem::ForeignTimeline));
@@ -77,7 +77,7 @@ impl Worker {
     /// A good backup of another member does not repair this one.
     fn damaged_pages(&self, backups: &[Backup]) -> Option<BackupProblem> {
         let member = self.node.me.clone();
-        let own = backups.iter().rfind(|it| it.member == member.0)?;
+        let own = backups.iter().rfind(|backup| backup.member == member.0)?;
         let label = own.label.clone();
         (own.flaw == Some(Flaw::DamagedPages))
             .then_some(BackupProblem::DamagedPages { member, label })

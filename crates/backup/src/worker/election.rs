@@ -171,7 +171,7 @@ impl<'a> Source<'a> {
             let ancestors =
                 self.path.up_to(piece.timeline).map(|own| own.ancestors).unwrap_or_default();
             let agrees = history::parse(&name, &String::from_utf8_lossy(&stored))
-                .is_ok_and(|it| it == ancestors);
+                .is_ok_and(|parsed| parsed == ancestors);
             let text = if agrees {
                 stored
             } else {

@@ -110,7 +110,7 @@ async fn plan<'a>(
     let backup = store::configured(&local.node.config)?;
     let stores = backup.stores().take(if source.follow { 1 } else { 2 });
     let stores: Vec<_> =
-        stores.filter(|it| source.store_as_of.is_none() || !it.is_directory()).collect();
+        stores.filter(|backup| source.store_as_of.is_none() || !backup.is_directory()).collect();
     let names = stores.iter().map(|config| config.name).collect::<Vec<_>>();
     let opened: BTreeMap<_, _> =
         names.into_iter().zip(open_stores(local, &stores, source).await?).collect();
@@ -118,7 +118,7 @@ async fn plan<'a>(
         Opened::Archive(archive) => archive.1.history_files.last().copied(),
         Opened::Nothing(_) | Opened::Unreadable(_) => None,
     });
-    let timeline = Timeline(highest.max().map_or(1, |it| it.0).saturating_add(1));
+    let timeline = Timeline(highest.max().map_or(1, |timeline| timeline.0).saturating_add(1));
     let request =
         &Request { accept_gap, replaces_nothing: true, ..Request::new(source.target.clone()) };
     let install = local.postgres.install();

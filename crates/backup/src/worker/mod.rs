@@ -119,20 +119,28 @@ impl LocalBackups {
         it.stores().try_for_each(Worker::prepare_directory)?;
         self.worker.get_or_init(|| it.clone());
         let tasks = &self.node.tasks;
-        tasks.spawn("WAL archiver", it.clone(), |it| async move { Box::pin(it.lead()).await });
-        tasks.spawn("WAL archiver without a primary", it.clone(), |it| async move {
-            Box::pin(it.stand_in()).await
+        tasks.spawn(
+            "WAL archiver",
+            it.clone(),
+            |worker| async move { Box::pin(worker.lead()).await },
+        );
+        tasks.spawn("WAL archiver without a primary", it.clone(), |worker| async move {
+            Box::pin(worker.stand_in()).await
         });
-        tasks.spawn("room for WAL", it.clone(), |it| async move { it.keep_room().await });
-        tasks.spawn("WAL retention", it.clone(), |it| async move { it.follow_archive().await });
-        tasks.spawn("backup store probe", it.clone(), |it| async move {
-            it.in_each_store(Worker::probe_store).await
+        tasks.spawn("room for WAL", it.clone(), |worker| async move { worker.keep_room().await });
+        tasks.spawn(
+            "WAL retention",
+            it.clone(),
+            |worker| async move { worker.follow_archive().await },
+        );
+        tasks.spawn("backup store probe", it.clone(), |worker| async move {
+            worker.in_each_store(Worker::probe_store).await
         });
-        tasks.spawn("standby archiver", it.clone(), |it| async move {
-            it.in_each_store(Worker::help_leader).await
+        tasks.spawn("standby archiver", it.clone(), |worker| async move {
+            worker.in_each_store(Worker::help_leader).await
         });
-        tasks.spawn("backup runner", it.clone(), |it| async move { it.run_tasks().await });
-        tasks.spawn("backup server", it, |it| async move { it.serve().await });
+        tasks.spawn("backup runner", it.clone(), |worker| async move { worker.run_tasks().await });
+        tasks.spawn("backup server", it, |worker| async move { worker.serve().await });
         Ok(())
     }
 }
@@ -159,7 +167,7 @@ pub fn restore_command(config: &Config) -> Option<String> {
 
 /// The command for `backup.bootstrap.follow`.
 pub fn source_restore_command(config: &Config) -> Option<String> {
-    let backup = config.backup.as_ref().filter(|it| it.follows_archive())?;
+    let backup = config.backup.as_ref().filter(|backup| backup.follows_archive())?;
     Some(scripts::follow_command(&crate::pgbackrest::source_fetch_command(
         &backup.program,
         &config.postgresql.data_dir,
@@ -174,8 +182,11 @@ async fn propose(node: &NodeHandle, command: BackupCommand) -> Result<()> {
 /// The epoch in which this member is the primary, once its timeline is recorded.
 fn own_epoch(view: &ClusterView<'_>) -> Option<Epoch> {
     let record = view.state.held().filter(|record| record.holder == *view.me)?;
-    let is_recorded =
-        view.state.timelines.newest().is_some_and(|it| it == view.own.position.timeline);
+    let is_recorded = view
+        .state
+        .timelines
+        .newest()
+        .is_some_and(|timeline| timeline == view.own.position.timeline);
     let can_decode = view.state.feature_level >= V0_2_0;
     (view.own.open_epoch == Some(record.epoch) && is_recorded && can_decode).then_some(record.epoch)
 }

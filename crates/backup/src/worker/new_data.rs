@@ -26,7 +26,8 @@ const COPY_PAUSE: Duration = Duration::from_secs(3600);
 const MIN_BYTES: u64 = 1 << 30;
 
 pub async fn first(local: &LocalBackups) -> std::result::Result<(), RequestError> {
-    let Some(source) = local.node.config.backup.as_ref().and_then(|it| it.first_data.as_ref())
+    let Some(source) =
+        local.node.config.backup.as_ref().and_then(|backup| backup.first_data.as_ref())
     else {
         return rebuild::initdb(&local.postgres).await;
     };
@@ -45,7 +46,7 @@ impl LocalBackups {
     }
 
     pub(super) fn site<'a, E>(&'a self, engine: &'a E, meter: &'a Meter<'a>) -> Site<'a, E> {
-        let jobs = self.node.config.backup.as_ref().map_or(1, |it| it.jobs);
+        let jobs = self.node.config.backup.as_ref().map_or(1, |backup| backup.jobs);
         Site {
             engine,
             install: self.postgres.install(),
@@ -86,8 +87,8 @@ pub async fn copy(
     epoch: Epoch,
 ) -> std::result::Result<Answer, RequestError> {
     if epoch == Epoch(0) {
-        let backup = local.node.config.backup.as_ref().filter(|it| it.follows_archive());
-        let Some(archive) = backup.and_then(|it| it.first_data.as_ref()) else {
+        let backup = local.node.config.backup.as_ref().filter(|backup| backup.follows_archive());
+        let Some(archive) = backup.and_then(|backup| backup.first_data.as_ref()) else {
             return Box::pin(source::copy(&local.postgres, source)).await;
         };
         Box::pin(restore_source(local, archive)).await?;

@@ -92,7 +92,9 @@ impl Worker {
                 .members
                 .keys()
                 .filter(|name| view.state.are_at_same_site(name, view.me))
-                .filter(|name| view.leader().is_some_and(|it| it == view.me || it == *name));
+                .filter(|name| {
+                    view.leader().is_some_and(|leader| leader == view.me || leader == *name)
+                });
             let other =
                 compared.find(|name| self.stores().any(|store| store.is_missing_on(view, name)));
             set(Detector::BackupDestination, other.cloned().map(BackupProblem::OtherDestination));
@@ -168,9 +170,10 @@ impl Worker {
     fn overdue(&self, state: &ClusterState) -> Option<BackupProblem> {
         let backups = &state.backups;
         let calendar = self.calendar(state);
-        let success =
-            backups.results_in(&self.config.destination, &BACKUP).find(|it| it.result.is_ok());
-        let last = success.map_or(self.own_archive(state)?.opened_at, |it| it.at);
+        let success = backups
+            .results_in(&self.config.destination, &BACKUP)
+            .find(|ended| ended.result.is_ok());
+        let last = success.map_or(self.own_archive(state)?.opened_at, |ended| ended.at);
         let mut due = calendar.next_backup(last)?;
         if backups.running.is_some() {
             due = calendar.next_backup(due)?;
@@ -182,7 +185,7 @@ impl Worker {
 
 /// A scheduled backup that is tried again is not a problem yet.
 fn failed<'a>(results: impl Iterator<Item = &'a Ended>) -> Option<BackupProblem> {
-    let mut failures = results.take_while(|it| it.result.is_err());
+    let mut failures = results.take_while(|ended| ended.result.is_err());
     let is_repeated = |ended: &Ended| {
         matches!(ended.run.task, Task::Backup { .. }) && (1..ATTEMPTS).contains(&ended.run.attempt)
     };
@@ -191,7 +194,7 @@ fn failed<'a>(results: impl Iterator<Item = &'a Ended>) -> Option<BackupProblem>
 }
 
 fn slow_drill<'a>(drills: impl Iterator<Item = &'a Ended>) -> Option<BackupProblem> {
-    let mut times = drills.filter_map(|it| match it.result {
+    let mut times = drills.filter_map(|ended| match ended.result {
         Ok(Done::Drilled { recovery_ms, .. }) => Some(recovery_ms),
         _ => None,
     });

@@ -12,8 +12,9 @@ impl Worker {
     pub(super) async fn resend_histories(&self, contents: &Contents) -> Result<bool> {
         let Some((archive, path)) = self.archive_of(&self.node.state()) else { return Ok(false) };
         let newest = contents.lost_history().unwrap_or_else(|| contents.newest_timeline());
-        let mut needed =
-            path.timelines().filter(|it| (archive.first_timeline..=newest).contains(it));
+        let mut needed = path
+            .timelines()
+            .filter(|timeline| (archive.first_timeline..=newest).contains(timeline));
         if needed.all(|timeline| contents.has_history(timeline))
             || !safety_rules().store_matches_log
         {

@@ -149,7 +149,7 @@ impl Worker {
         let is_cancelled = self.node.with_view(|view| {
             let backups = &view.state.backups;
             backups.restoring.is_none()
-                && backups.results.back().is_some_and(|it| it.result.is_err())
+                && backups.results.back().is_some_and(|ended| ended.result.is_err())
                 && view.own.system_identifier().is_some()
                 && view.own.progress.is_none()
         });

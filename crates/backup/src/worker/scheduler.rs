@@ -24,7 +24,8 @@ pub fn why_standby_cannot_back_up(
     of_leader: Option<&BackupFacts>,
 ) -> Option<&'static str> {
     // pgBackRest puts quotes around such a path for a remote shell, but its TLS server does not remove them.
-    let mut paths = of_leader.into_iter().chain([facts]).map(|it| it.data_dir.to_string_lossy());
+    let mut paths =
+        of_leader.into_iter().chain([facts]).map(|facts| facts.data_dir.to_string_lossy());
     if paths.any(|path| path.contains(' ')) {
         return Some(
             "pgBackRest cannot pass a path with a space to the leader, and `postgresql.data_dir` has one",

@@ -102,7 +102,7 @@ impl Worker {
         let check = move || {
             let mut address = [0; 8];
             match std::fs::File::open(&file)
-                .and_then(|it| it.read_exact_at(&mut address, PAGE_ADDRESS))
+                .and_then(|file| file.read_exact_at(&mut address, PAGE_ADDRESS))
             {
                 Err(why) if why.kind() == std::io::ErrorKind::NotFound => return Ok(None),
                 result => result.context("read", &file)?,
@@ -128,8 +128,11 @@ impl Worker {
         let mut stored = engine.contents(Scope::Outline).await?.history_files;
         // A copy of the cluster that has skipped numbers has marked them as unused.
         if stored.last() > Some(&path.timeline) {
-            for number in
-                path.timelines().rev().filter(|it| stored.contains(it)).collect::<Vec<_>>()
+            for number in path
+                .timelines()
+                .rev()
+                .filter(|timeline| stored.contains(timeline))
+                .collect::<Vec<_>>()
             {
                 if !engine.history_file(number).await?.starts_with(UNUSED) {
                     break;
@@ -139,10 +142,10 @@ impl Worker {
         }
         let numbers = (archive.first_timeline.0.max(2)..=timeline.0).rev().map(Timeline);
         // The highest first: the last file in the archive must be that of a real timeline.
-        for number in numbers.filter(|it| !stored.contains(it)).collect::<Vec<_>>() {
+        for number in numbers.filter(|timeline| !stored.contains(timeline)).collect::<Vec<_>>() {
             let name = history::file_name(number);
             let ancestors = &path.ancestors;
-            let nth = ancestors.iter().position(|it| it.timeline == number);
+            let nth = ancestors.iter().position(|entry| entry.timeline == number);
             let mut text = match nth.or((number == path.timeline).then_some(ancestors.len())) {
                 Some(nth) => {
                     files::read_if_there(&self.node.data_dir().join("pg_wal").join(&name))?
@@ -174,18 +177,17 @@ impl Worker {
         stored: &BTreeSet<Timeline>,
     ) -> Option<Restored> {
         let state = self.node.state();
-        let (at, skipped) =
-            state.recovery.as_ref().and_then(|it| Some((it.at, it.last_skipped?)))?;
+        let (at, skipped) = state
+            .recovery
+            .as_ref()
+            .and_then(|recovery| Some((recovery.at, recovery.last_skipped?)))?;
         let previous = stored
             .range(..number)
-            .rfind(|it| !state.is_foreign_in_archive(**it))
+            .rfind(|timeline| !state.is_foreign_in_archive(**timeline))
             .copied()
             .unwrap_or(Timeline(1));
-        (path.timelines().find(|it| *it > skipped) == Some(number)).then_some(Restored {
-            at,
-            previous,
-            archived: None,
-        })
+        (path.timelines().find(|timeline| *timeline > skipped) == Some(number))
+            .then_some(Restored { at, previous, archived: None })
     }
 
     pub(super) async fn advance(

@@ -16,7 +16,7 @@ impl Worker {
     pub(super) async fn serve(&self) {
         // The server reads its certificate and its key only when it starts.
         let wanted = |view: &ClusterView<'_>| {
-            let members = Some(self.clients(view)).filter(|it| !it.is_empty())?;
+            let members = Some(self.clients(view)).filter(|clients| !clients.is_empty())?;
             Some((
                 members,
                 self.certificate_expiry(),
@@ -56,7 +56,13 @@ impl Worker {
     /// pgBackRest knows a client by this name. A CA is free to choose it, or to leave it out.
     pub(super) fn certificate_name(&self) -> String {
         let Access::Tls(store) = &self.node.access else { return String::new() };
-        store.current().cert.common_name.clone().filter(|it| !it.contains('=')).unwrap_or_default()
+        store
+            .current()
+            .cert
+            .common_name
+            .clone()
+            .filter(|name| !name.contains('='))
+            .unwrap_or_default()
     }
 
     /// The common names of the members that need the server.
@@ -76,8 +82,8 @@ impl Worker {
             .filter(|name| *name != view.me && (is_host || runner == Some(name)));
         let common_name = |name: &MemberName| {
             let facts = view.status_of(name).and_then(|(status, _)| status.backups.clone());
-            facts.and_then(|it| it.certificate_name).unwrap_or_else(|| name.0.clone())
+            facts.and_then(|facts| facts.certificate_name).unwrap_or_else(|| name.0.clone())
         };
-        members.map(common_name).filter(|it| !it.is_empty()).collect()
+        members.map(common_name).filter(|name| !name.is_empty()).collect()
     }
 }

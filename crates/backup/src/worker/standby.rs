@@ -46,7 +46,11 @@ impl Worker {
                 .then_some((END_OF_WAL, 1 << 30));
             scripts::release_before(
                 &data_dir,
-                state.backups.foremost().map(|it| (it.next, it.segment_size)).or(unused),
+                state
+                    .backups
+                    .foremost()
+                    .map(|archive| (archive.next, archive.segment_size))
+                    .or(unused),
             )?;
             order.iter().try_for_each(|order| scripts::write_stores(&data_dir, order))?;
             let history = scripts::current_history(&data_dir);
@@ -84,7 +88,7 @@ impl Worker {
 
     async fn offer_segment(&self) -> Result<()> {
         let state = self.node.state();
-        let lacks = self.own_archive(&state).is_some_and(|it| it.leader_lacks_next);
+        let lacks = self.own_archive(&state).is_some_and(|archive| archive.leader_lacks_next);
         let Some((archive, path)) = lacks.then(|| self.archive_of(&state)).flatten() else {
             self.publish_store(|facts| facts.has_segment = None);
             return Ok(());

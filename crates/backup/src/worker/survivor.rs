@@ -82,7 +82,7 @@ impl Archived {
         let fetched = wal::fetch(&self.engine, node.data_dir(), &name, &dir.join(&name)).await;
         let path = self.path.clone();
         let in_dir = dir.clone();
-        let major = node.state().members.get(&node.me).map_or(0, |it| it.postgres_major);
+        let major = node.state().members.get(&node.me).map_or(0, |member| member.postgres_major);
         let search = move || wal::scan(in_dir, &path).last_commit(end.lsn, 1, major);
         let found = howdah_os::spawn_blocking(search).await?;
         crate::remove_dir(&dir).await?;
@@ -155,7 +155,9 @@ async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Re
     drop(answers);
     tracing::info!(from = %own, to = %end, "fetching the WAL that only the archive has");
     write_histories(data_dir, &archived.path, own.timeline)?;
-    for segment in archived.path.segments_from(own.lsn).take_while(|it| it.lsn < end.lsn) {
+    for segment in
+        archived.path.segments_from(own.lsn).take_while(|position| position.lsn < end.lsn)
+    {
         wal::fetch_into_pg_wal(
             &archived.engine,
             data_dir,
@@ -168,7 +170,7 @@ async fn fetch(node: &NodeHandle, postgres: &LocalPostgres, end: Position) -> Re
 
 /// Lets PostgreSQL find the timelines of the path after `own`.
 fn write_histories(data_dir: &Path, path: &WalPath, own: Timeline) -> Result<()> {
-    let children = path.ancestors.iter().skip(1).map(|it| it.timeline).chain([path.timeline]);
+    let children = path.ancestors.iter().skip(1).map(|entry| entry.timeline).chain([path.timeline]);
     for (nth, (parent, child)) in path.ancestors.iter().zip(children).enumerate() {
         if child > own && history::read_history(data_dir, child).unwrap_or_default().is_empty() {
             let file = data_dir.join("pg_wal").join(history::file_name(child));

@@ -120,7 +120,10 @@ impl Worker {
             Task::Discard => {
                 self.node
                     .until(|view| {
-                        view.backup_facts().values().all(|it| !it.has_previous_data).then_some(())
+                        view.backup_facts()
+                            .values()
+                            .all(|facts| !facts.has_previous_data)
+                            .then_some(())
                     })
                     .await;
                 Ok(Done::Discarded)
@@ -146,8 +149,9 @@ impl Worker {
         let path = self.path()?;
         let state = self.node.state();
         let configured = self.config.retention(&state.settings);
-        let retention =
-            self.own_archive(&state).map_or(configured, |it| it.retention_for(configured));
+        let retention = self
+            .own_archive(&state)
+            .map_or(configured, |archive| archive.retention_for(configured));
         let retention_ms = retention.period_s * 1000;
         let backups =
             catalog.expired(&path, WallTime(clock::wall().0.saturating_sub(retention_ms))).len();
@@ -158,13 +162,16 @@ impl Worker {
             return Ok(Done::Expired { backups });
         }
         catalog.backups.drain(..backups);
-        let good: Vec<_> = catalog.good(&path).filter(|it| it.is_full).collect();
+        let good: Vec<_> = catalog.good(&path).filter(|backup| backup.is_full).collect();
         // Only reading it proves that the last one is good.
         if let [last] = good[..] {
             engine.verify(Some(&last.label)).await?;
         }
         // The engine does not count a backup whose files are gone.
-        let kept = catalog.backups.iter().filter(|it| it.is_full && it.flaw != Some(Flaw::Missing));
+        let kept = catalog
+            .backups
+            .iter()
+            .filter(|backup| backup.is_full && backup.flaw != Some(Flaw::Missing));
         engine.expire(kept.count()).await?;
         if let Some(since) = since.as_mut().filter(|since| since.0 > 0) {
             *since = catalog.recoverable_since(&path).map_or(WallTime(0), |kept| kept.max(*since));
@@ -188,7 +195,7 @@ impl Worker {
         verified?;
         // The checksums of the store say nothing about pages that were damaged before.
         if let Some(it) =
-            catalog.usable(&path).next().filter(|it| it.flaw == Some(Flaw::DamagedPages))
+            catalog.usable(&path).next().filter(|backup| backup.flaw == Some(Flaw::DamagedPages))
         {
             return Err(BackupError(format!(
                 "{} contains damaged pages of {}",
@@ -218,7 +225,7 @@ impl Worker {
         let mut at = clock::wall().0.saturating_sub(DRILL_AGE_MS);
         let is_too_early =
             contents.catalog.backup_for(&branch.path, &Target::Time(at * 1000)).is_none();
-        if is_too_early || branch.restored.is_some_and(|it| it.at.0 > at) {
+        if is_too_early || branch.restored.is_some_and(|restored| restored.at.0 > at) {
             // The end of a backup is known to a second. The commits of the two flushes surround the target.
             sleep(TICK).await;
             flush(&self.node).await;
@@ -238,7 +245,7 @@ impl Worker {
         // Earlier commits are in the files of the backup.
         let expected = forecast
             .last_commit
-            .filter(|it| it.as_millisecond().unsigned_abs() > plan.backup.ended_at.0);
+            .filter(|time| time.as_millisecond().unsigned_abs() > plan.backup.ended_at.0);
         if let Some(commit) = expected.filter(|_| drilled.last_commit < expected) {
             return Err(BackupError(format!("the restored data lacks the commit at {commit}")));
         }
@@ -246,7 +253,7 @@ impl Worker {
             label: plan.backup.label.clone(),
             last_commit: drilled
                 .last_commit
-                .map_or_else(|| clock::rfc3339(plan.backup.ended_at), |it| it.to_string()),
+                .map_or_else(|| clock::rfc3339(plan.backup.ended_at), |time| time.to_string()),
             bytes: plan.backup.bytes + forecast.wal_bytes,
             recovery_ms: u64::try_from(drilled.recovery.as_millis()).unwrap_or(u64::MAX),
         })

@@ -86,7 +86,10 @@ async fn running_member(global: &Global, config: &Config) -> Option<String> {
     addresses.extend(remembered.unwrap_or_default());
     for address in addresses.into_iter().collect::<std::collections::BTreeSet<_>>() {
         let endpoints = Endpoints { addresses: vec![address.clone()], ..endpoints.clone() };
-        if client::reach(&endpoints).await.is_ok_and(|it| !is_lone_witness(&it.status, config)) {
+        if client::reach(&endpoints)
+            .await
+            .is_ok_and(|reached| !is_lone_witness(&reached.status, config))
+        {
             return Some(address);
         }
     }

@@ -105,7 +105,8 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
     let mut apply = Apply { global, args, endpoints: client::endpoints(global)?, desired };
     let status = apply.reach().await?.status;
     // The member that has answered may be one that is removed.
-    let others: Vec<_> = status.all_members().map(|it| it.control_address.clone()).collect();
+    let others: Vec<_> =
+        status.all_members().map(|member| member.control_address.clone()).collect();
     for address in others {
         if !apply.endpoints.addresses.contains(&address) {
             apply.endpoints.addresses.push(address);
@@ -189,8 +190,9 @@ impl Apply<'_> {
         }
         let mut view = ApplyView { dry_run: self.args.dry_run, ..ApplyView::default() };
         if let Some(wanted) = &self.desired.members {
-            let stays =
-                |name: &&String| status.any_member(name).is_some_and(|it| !it.has_tag("leaving"));
+            let stays = |name: &&String| {
+                status.any_member(name).is_some_and(|member| !member.has_tag("leaving"))
+            };
             let present = status.all_members().map(|member| &member.name.0);
             view.added_members = wanted.iter().filter(|name| !stays(name)).cloned().collect();
             view.removed_members =
@@ -208,12 +210,13 @@ impl Apply<'_> {
         view.warnings = risks.chain(objects.warnings).chain(settings.warnings).collect();
         view.settings = settings.changes.iter().map(Into::into).collect();
         view.restart = self.may_restart()
-            && (has_pending_restart(status) || settings.changes.iter().any(|it| it.needs_restart));
+            && (has_pending_restart(status)
+                || settings.changes.iter().any(|change| change.needs_restart));
         (view.version, view.setting_changes, view.objects) =
             (settings.version, settings.changes, objects.changes);
         let lists = [&view.added_members, &view.removed_members, &view.objects];
         view.changed =
-            view.restart || !view.settings.is_empty() || lists.iter().any(|it| !it.is_empty());
+            view.restart || !view.settings.is_empty() || lists.iter().any(|list| !list.is_empty());
         Ok(view)
     }
 
@@ -306,7 +309,7 @@ impl Apply<'_> {
         let mut heard = Instant::now();
         while heard.elapsed() < SILENCE_LIMIT {
             sleep(PAUSE).await;
-            match self.reach().await.map(|it| it.status) {
+            match self.reach().await.map(|reached| reached.status) {
                 Ok(status) if status.voters.has_quorum && may_be_applying(&status) => {
                     heard = Instant::now()
                 }

@@ -99,7 +99,7 @@ pub(super) async fn until_ended(global: &Global, task: BackupTask) -> Result<Bac
                 .await
         {
             let mut tasks = answer.into_inner().tasks.into_iter();
-            match tasks.find(|it| it.id == task.id) {
+            match tasks.find(|listed| listed.id == task.id) {
                 Some(ended) if ended.ended_ms > 0 => return Ok(ended),
                 Some(running) if global.output == Format::Table => shown.add(running.progress),
                 _ => {}

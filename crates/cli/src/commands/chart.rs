@@ -127,9 +127,10 @@ impl Job {
         let loaded = Config::load(&dir.join("howdah.yml"));
         let (config, mut findings) = loaded.map_err(|why| Failure::Usage(why.to_string()))?;
         findings.extend(config.check_parameters(&config.bootstrap.settings));
-        let mistakes = findings.iter().filter(|it| it.fails_check).map(ToString::to_string);
+        let mistakes =
+            findings.iter().filter(|finding| finding.fails_check).map(ToString::to_string);
         let mistakes: Vec<_> =
-            mistakes.chain(config.weak_password().map(|it| it.to_string())).collect();
+            mistakes.chain(config.weak_password().map(|problem| problem.to_string())).collect();
         if !mistakes.is_empty() {
             return Err(Failure::Usage(mistakes.join("\n")));
         }
@@ -151,7 +152,8 @@ impl Job {
     async fn prepare(&self, installed: Option<Release>) -> Result<(), Failure> {
         let Some(installed) = installed else { return Ok(()) };
         let reached = client::reach(&self.endpoints).await.ok();
-        let status = reached.map(|it| it.status).filter(|it| it.voters.has_quorum);
+        let status =
+            reached.map(|reached| reached.status).filter(|report| report.voters.has_quorum);
         let majors: Vec<u32> = ["PG_MAJOR", "PG_OLD"]
             .into_iter()
             .filter_map(|name| std::env::var(name).ok()?.parse().ok())
@@ -185,20 +187,21 @@ impl Job {
 
     /// Admits the new members, whose pods may not exist yet, and removes the others.
     async fn resize(&self, status: &ClusterReport) -> Result<(), Failure> {
-        let stays =
-            |name: &&String| status.any_member(name).is_some_and(|it| !it.has_tag("leaving"));
+        let stays = |name: &&String| {
+            status.any_member(name).is_some_and(|member| !member.has_tag("leaving"))
+        };
         for name in self.release.members().filter(|name| !stays(name)) {
             member::admit(&mut client::reach(&self.endpoints).await?, name).await?;
         }
         let site = status.site_of(&self.config.tags.all);
         let is_here = |member: &&MemberReport| status.site_of(&member.tags) == site;
         let surplus =
-            self.release.surplus(status.all_members().filter(is_here).map(|it| &it.name.0));
+            self.release.surplus(status.all_members().filter(is_here).map(|member| &member.name.0));
         if surplus.is_empty() {
             return Ok(());
         }
         // Fewer members can need fewer synchronous standbys.
-        if !status.members.iter().any(|it| it.leads() && !is_here(&it)) {
+        if !status.members.iter().any(|member| member.leads() && !is_here(&member)) {
             let settings =
                 Desired { settings: self.desired.settings.clone(), ..Desired::default() };
             self.apply(settings, Applying::WithoutRestart).await?;

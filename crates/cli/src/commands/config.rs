@@ -311,7 +311,7 @@ fn for_people(verdict: &Verdict) -> String {
         text += &format!("error: {}\n", error.text);
     }
     let (not_needed, others): (Vec<_>, Vec<_>) =
-        verdict.warnings.iter().partition(|it| it.not_needed);
+        verdict.warnings.iter().partition(|finding| finding.not_needed);
     let groups = [("You lose this, or should check it", &others), ("Not needed here", &not_needed)];
     for (heading, warnings) in groups.into_iter().filter(|(_, warnings)| !warnings.is_empty()) {
         if !not_needed.is_empty() {

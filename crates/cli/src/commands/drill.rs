@@ -53,14 +53,16 @@ pub(super) async fn run(global: &Global, args: &DrillArgs) -> Result<u8, Failure
     if dry_run || global.output == Format::Table {
         let code = follow(global.output, dry_run, steps).await?;
         let after = reached.client.history(HistoryRequest {}).await?.into_inner().drills.pop();
-        let report =
-            after.filter(|it| Some(it) != before.as_ref()).map(|it| DrillView::from(&it).text());
+        let report = after
+            .filter(|result| Some(result) != before.as_ref())
+            .map(|result| DrillView::from(&result).text());
         return output::print(&report.unwrap_or_default()).map(|()| code);
     }
     let result = crate::follow::result(steps).await?;
     let after = reached.client.history(HistoryRequest {}).await?.into_inner().drills.pop();
-    let drill =
-        after.filter(|it| Some(it) != before.as_ref()).ok_or(Failure::Refused(result.text))?;
+    let drill = after
+        .filter(|result| Some(result) != before.as_ref())
+        .ok_or(Failure::Refused(result.text))?;
     output::print(&output::render(global.output, &DrillView::from(&drill), String::new)?)?;
     Ok(if result.done { crate::failure::DONE } else { crate::failure::REFUSED })
 }

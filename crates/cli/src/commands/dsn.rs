@@ -47,7 +47,9 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
     let is_read_by_person = std::io::stdout().is_terminal();
     let remark = match view.warning {
         Some(warning) => Some(format!("warning: {warning}")),
-        None => advice::note(&target).filter(|_| is_read_by_person).map(|it| format!("note: {it}")),
+        None => {
+            advice::note(&target).filter(|_| is_read_by_person).map(|note| format!("note: {note}"))
+        }
     };
     if let Some(remark) = remark.filter(|_| is_read_by_person || !is_stderr_in_stdout()) {
         // If stderr is closed, the remark is lost.
@@ -58,7 +60,7 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
 
 /// A script that captures both, as with `$(howdah dsn 2>&1)`, would take a remark for a part of the string.
 fn is_stderr_in_stdout() -> bool {
-    let file = |fd| nix::sys::stat::fstat(fd).ok().map(|it| (it.st_dev, it.st_ino));
+    let file = |fd| nix::sys::stat::fstat(fd).ok().map(|stat| (stat.st_dev, stat.st_ino));
     file(std::io::stdout().as_fd()) == file(std::io::stderr().as_fd())
 }
 
@@ -79,8 +81,9 @@ pub(super) fn target(
     }
     let mut route = Route::Direct;
     if let Some(ProxyAddress { host, port }) = &args.proxy {
-        let names =
-            host.clone().map_or_else(|| hosts.drain(..).map(|it| it.0).collect(), |it| vec![it]);
+        let names = host
+            .clone()
+            .map_or_else(|| hosts.drain(..).map(|pair| pair.0).collect(), |host| vec![host]);
         hosts = names.into_iter().map(|name| (name, port.to_string())).collect();
         let is_local = |host: &str| {
             host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
@@ -111,7 +114,7 @@ fn verification(
 ) -> Option<Verification> {
     // Nothing is known of a member that has never reported a running server.
     let known: Vec<&MemberReport> =
-        status.members.iter().filter(|it| it.server_version.is_some()).collect();
+        status.members.iter().filter(|member| member.server_version.is_some()).collect();
     let has_own_ca =
         !known.is_empty() && known.iter().all(|member| member.facts.uses_member_certificate);
     let of_cluster = || {
@@ -124,10 +127,11 @@ fn verification(
     };
     let ca_file = args.sslrootcert.clone().or_else(of_cluster).filter(|_| !args.no_verify)?;
     // Before version 15, libpq does not compare IP addresses. The server's version is the best guess of the client's.
-    let is_comparable = |it: &&MemberReport| {
-        it.server_version
+    let is_comparable = |member: &&MemberReport| {
+        member
+            .server_version
             .is_some_and(|number| howdah_pgdata::versions::compares_ip_addresses(number / 10_000))
-            || dsn::host_and_port(&it.host).0.parse::<IpAddr>().is_err()
+            || dsn::host_and_port(&member.host).0.parse::<IpAddr>().is_err()
     };
     // A proxy forwards to the server of another member, whose certificate names only its own host.
     Some(Verification {

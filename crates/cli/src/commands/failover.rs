@@ -48,7 +48,9 @@ pub(super) async fn run(global: &Global, args: &FailoverArgs) -> Result<u8, Fail
         site: args.site.clone(),
     };
     if args.allow_data_loss {
-        for line in reached.status.members.iter().filter_map(|it| wal_of(it, &reached.status)) {
+        for line in
+            reached.status.members.iter().filter_map(|member| wal_of(member, &reached.status))
+        {
             say(global.output, &line)?;
         }
     }

@@ -26,7 +26,7 @@ pub fn command_line() -> clap::Command {
         for name in names.split(' ') {
             let about = command
                 .find_subcommand(name)
-                .and_then(|it| it.get_about())
+                .and_then(|command| command.get_about())
                 .map(ToString::to_string);
             let _ = writeln!(
                 list,
@@ -48,7 +48,7 @@ mod tests {
         command.build();
         let mut visible: Vec<&str> = command
             .get_subcommands()
-            .filter(|it| !it.is_hide_set())
+            .filter(|command| !command.is_hide_set())
             .map(clap::Command::get_name)
             .collect();
         let mut grouped: Vec<&str> =

@@ -39,7 +39,7 @@ pub(super) async fn run(global: &Global, args: &HistoryArgs) -> Result<u8, Failu
     let answer = reached.client.history(HistoryRequest {}).await?.into_inner();
     let entries = history::entries(&answer);
     // Programs for earlier versions expect only changes of leader.
-    let shown = entries.iter().filter(|it| args.extended || it.is_change());
+    let shown = entries.iter().filter(|entry| args.extended || entry.is_change());
     let view: Vec<_> = shown.map(history::EntryView::from).collect();
     let text = output::render(global.output, &view, || history::text(&entries, args.extended))?;
     output::print(&text)?;

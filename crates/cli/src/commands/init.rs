@@ -154,7 +154,7 @@ pub(super) async fn run(global: &Global, args: &InitArgs) -> Result<u8, Failure>
     let mut warnings = check_files(&members, &files)?;
     warnings.extend(source::without_slot(args));
     let dir = args.dir.clone().unwrap_or_else(|| PathBuf::from(&args.scope));
-    let witnesses = members.iter().filter(|it| it.is_witness && !args.without_ca_key);
+    let witnesses = members.iter().filter(|member| member.is_witness && !args.without_ca_key);
     warnings.extend(witnesses.map(|witness| renewal_by_hand(&dir, &witness.name)));
     let hash = howdah_pki::token::hash(&files.concat().replace(&password, ""))[..16].to_owned();
     let directory = Directory { path: &dir, args, members: &members, configurations: &files, hash };

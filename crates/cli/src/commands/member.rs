@@ -127,8 +127,11 @@ pub(super) async fn run(global: &Global, command: &MemberCommand) -> Result<u8, 
         MemberCommand::Remove(args) => return remove(global, args, &endpoints, &reached).await,
         MemberCommand::List => return list::print(global.output, &reached.status),
     };
-    let outlook =
-        view.outlook.as_ref().map(|it| format!("\nWith {}: {it}\n", view.name)).unwrap_or_default();
+    let outlook = view
+        .outlook
+        .as_ref()
+        .map(|outlook| format!("\nWith {}: {outlook}\n", view.name))
+        .unwrap_or_default();
     output::print(&output::render(global.output, &view, || for_people(&view) + &outlook)?)?;
     Ok(DONE)
 }
@@ -324,7 +327,8 @@ fn for_people(view: &FilesView) -> String {
             false => format!("{name} may join. Start Howdah there; `howdah list` then shows it.\n"),
         };
     };
-    let warnings: String = view.warnings.iter().map(|it| format!("Warning: {it}.\n")).collect();
+    let warnings: String =
+        view.warnings.iter().map(|warning| format!("Warning: {warning}.\n")).collect();
     format!(
         "{verb} {}, with the configuration of {}.\n{warnings}\nInstall and start {name} with the following command. \
          The package postgresql-howdah must be installed there and,\nunless it is a witness, the same version of \
@@ -374,8 +378,8 @@ pub(super) async fn remove_all(
     dry_run: bool,
 ) -> Result<u8, Failure> {
     let mut members: Vec<_> =
-        status.all_members().filter(|it| names.contains(&it.name.0)).collect();
-    members.sort_by_key(|it| (it.state != MemberState::Unreachable, it.leads()));
+        status.all_members().filter(|member| names.contains(&member.name.0)).collect();
+    members.sort_by_key(|member| (member.state != MemberState::Unreachable, member.leads()));
     if status.members.iter().all(|member| names.contains(&member.name.0)) && members.len() > 1 {
         return Err(Failure::Refused("at least one member with PostgreSQL must remain".to_owned()));
     }

@@ -425,7 +425,7 @@ mod tests {
         for option in ["--proxy", "--door"] {
             let cli = Cli::try_parse_from(["howdah", "dsn", option, "5000"]).unwrap();
             let Command::Dsn(args) = cli.command else { panic!("another command") };
-            assert_eq!(args.target.proxy.map(|it| (it.host, it.port)), Some((None, 5000)));
+            assert_eq!(args.target.proxy.map(|proxy| (proxy.host, proxy.port)), Some((None, 5000)));
         }
     }
 

@@ -51,7 +51,7 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
     {
         (target.username, password) = config.superuser;
     }
-    if let Some(password) = password.filter(|it| is_accepted(it.reveal(), &target)) {
+    if let Some(password) = password.filter(|secret| is_accepted(secret.reveal(), &target)) {
         // Only this user and root can read the environment.
         psql.env("PGPASSWORD", password.reveal());
     }
@@ -80,7 +80,7 @@ fn names_role(arg: &str) -> bool {
 fn is_accepted(password: &str, target: &Target) -> bool {
     let mut psql = Command::new("psql");
     psql.args(["-Xw", "-c", "", "-d", &dsn::render(DsnFormat::Libpq, target)]);
-    psql.env("PGPASSWORD", password).output().is_ok_and(|it| it.status.success())
+    psql.env("PGPASSWORD", password).output().is_ok_and(|output| output.status.success())
 }
 
 /// The user that runs PostgreSQL.
@@ -98,7 +98,8 @@ fn owner(config: &Config) -> Option<Owner> {
 }
 
 fn is_local(status: &ClusterReport, args: &TargetArgs, config: &Config) -> bool {
-    let own = status.members.iter().find(|it| it.name == config.name && it.admits_clients);
+    let own =
+        status.members.iter().find(|member| member.name == config.name && member.admits_clients);
     args.proxy.is_none()
         && own.is_some_and(|own| {
             args.member.as_ref().map_or(args.role.matches(own), |name| *name == own.name.0)

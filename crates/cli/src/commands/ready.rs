@@ -75,8 +75,8 @@ async fn ask(global: &Global) -> Result<Option<String>, Failure> {
                 address.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
             }
             let view = timeout(HTTP_LIMIT, get_ready(address)).await.ok().flatten();
-            Ok(view.map_or(Some(format!("Howdah does not answer at {address}")), |it| {
-                it.not_ready_because
+            Ok(view.map_or(Some(format!("Howdah does not answer at {address}")), |ready| {
+                ready.not_ready_because
             }))
         }
     }

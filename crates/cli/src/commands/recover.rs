@@ -143,8 +143,11 @@ fn wal(of: &Survivor) -> String {
 }
 
 fn labeled_lines(plan: &RecoverResponse) -> Vec<(&'static str, String)> {
-    let survivors: Vec<_> =
-        plan.survivors.iter().map(|it| format!("{} ({})", it.name, wal(it))).collect();
+    let survivors: Vec<_> = plan
+        .survivors
+        .iter()
+        .map(|survivor| format!("{} ({})", survivor.name, wal(survivor)))
+        .collect();
     let mut lines = Vec::from_iter((!plan.continues).then(|| ("Survivors", survivors.join(", "))));
     if !plan.other_side.is_empty() {
         lines.extend(
@@ -159,7 +162,7 @@ fn labeled_lines(plan: &RecoverResponse) -> Vec<(&'static str, String)> {
     lines.extend(
         plan.archive
             .as_ref()
-            .map(|it| ("Archive", format!("{}; the survivors replay it", wal(it)))),
+            .map(|survivor| ("Archive", format!("{}; the survivors replay it", wal(survivor)))),
     );
     let contact = match plan.last_contact_ms {
         0 => "before the survivors were last started".to_owned(),
@@ -190,11 +193,11 @@ fn for_people(plan: &RecoverResponse) -> String {
 }
 
 fn has_recovered(status: &ClusterReport, plan: &RecoverResponse) -> bool {
-    let is_primary = status.members.iter().any(|it| {
-        it.leads()
-            && it.admits_clients
-            && it.state == MemberState::Running
-            && it.replication_state.is_none()
+    let is_primary = status.members.iter().any(|member| {
+        member.leads()
+            && member.admits_clients
+            && member.state == MemberState::Running
+            && member.replication_state.is_none()
     });
     let accepts_writes = status.not_serving().is_none() || plan.commits_wait;
     status.epoch.0 > plan.epoch && status.voters.has_quorum && is_primary && accepts_writes

@@ -111,15 +111,26 @@ pub(super) async fn logs(global: &Global, args: &LogsArgs) -> Result<u8, Failure
 async fn of_cluster(collected: &mut Collected, client: &mut Client) {
     let why = |status: tonic::Status| Failure::from(status);
     let history = client.history(HistoryRequest {}).await.map_err(why);
-    collected
-        .add("history.txt", history.map(|it| history::text(&history::entries(it.get_ref()), true)));
+    collected.add(
+        "history.txt",
+        history.map(|history_response| {
+            history::text(&history::entries(history_response.get_ref()), true)
+        }),
+    );
     let explained = client.explain(ExplainRequest { epoch: 0 }).await.map_err(why);
-    collected.add("explain.txt", explained.map(|it| changes::explain(it.get_ref())));
+    collected.add(
+        "explain.txt",
+        explained.map(|explain_response| changes::explain(explain_response.get_ref())),
+    );
     let settings = client.get_config(GetConfigRequest {}).await.map_err(why);
-    let settings = settings.and_then(|it| super::config::document(&it.get_ref().json));
+    let settings = settings.and_then(|get_config_response| {
+        super::config::document(&get_config_response.get_ref().json)
+    });
     collected.add(
         "settings.json",
-        settings.and_then(|it| output::render(Format::Json, &without_secrets(it), String::new)),
+        settings.and_then(|settings| {
+            output::render(Format::Json, &without_secrets(settings), String::new)
+        }),
     );
     let events = async {
         let mut stream = client.events(EventsRequest { follow: false }).await?.into_inner();
@@ -169,8 +180,8 @@ async fn of_members(collected: &mut Collected, reached: &Reached, endpoints: &En
             Ok(tonic::Response::new(ClusterReport::from(status.unwrap_or_default())))
         };
         let view = client::ask_one(address, endpoints, ask).await.map_err(Failure::Error);
-        let json = view.and_then(|it| {
-            output::render(Format::Json, &status::StatusView::from(&it), String::new)
+        let json = view.and_then(|report| {
+            output::render(Format::Json, &status::StatusView::from(&report), String::new)
         });
         collected.add(&format!("{name}/status.json"), json);
         match logs_of(address, endpoints).await {
@@ -207,7 +218,8 @@ async fn of_this_machine(collected: &mut Collected, config: &Config) {
         journal.stdin(Stdio::null()).kill_on_drop(true).output(),
     )
     .await;
-    if let Some(output) = read.ok().and_then(Result::ok).filter(|it| !it.stdout.is_empty()) {
+    if let Some(output) = read.ok().and_then(Result::ok).filter(|output| !output.stdout.is_empty())
+    {
         collected.add(
             "local/journal.log",
             Ok::<_, String>(String::from_utf8_lossy(&output.stdout).into_owned()),

@@ -82,8 +82,9 @@ async fn archive_now(global: &Global) -> Result<Sources, Failure> {
         Some((store.destination.clone(), Position { timeline, lsn: Lsn(store.archived_lsn) }))
     };
     let stores = [&first].into_iter().chain(first.second.as_deref());
-    let archived =
-        Lsn(flushed.map_or(first.archived_anywhere_lsn, |it| it.into_inner().archived_lsn));
+    let archived = Lsn(flushed.map_or(first.archived_anywhere_lsn, |restore_response| {
+        restore_response.into_inner().archived_lsn
+    }));
     Ok(Sources {
         archived_until: stores.filter_map(next).collect(),
         log: (!chain.is_empty()).then_some(Logged { chain, archived }),
@@ -131,7 +132,7 @@ async fn restore(
     let mut view = PrivateServerView {
         store: has_two_stores.then(|| restore.offer.store.name.as_str().to_owned()),
         backup: backup.label.clone(),
-        backup_flaw: backup.flaw.map(|it| it.to_string()),
+        backup_flaw: backup.flaw.map(|flaw| flaw.to_string()),
         last_commit: forecast.last_commit.map(|at| at.to_string()),
         space_bytes: forecast.space_bytes,
         free_bytes: howdah_os::volume::free_bytes([root]),

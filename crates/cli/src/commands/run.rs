@@ -89,7 +89,7 @@ fn create_secrets(files: &[PathBuf], owner: Option<(u32, u32)>) -> Result<(), Fa
         let Some((uid, gid)) = owner else { return Ok(()) };
         let mut paths = file.ancestors().take(2);
         paths
-            .try_for_each(|it| std::os::unix::fs::lchown(it, Some(uid), Some(gid)))
+            .try_for_each(|path| std::os::unix::fs::lchown(path, Some(uid), Some(gid)))
             .map_err(|why| (file.clone(), why))
     };
     let created =

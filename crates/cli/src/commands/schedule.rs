@@ -38,8 +38,9 @@ pub(super) async fn flush(global: &Global, args: &FlushArgs) -> Result<u8, Failu
     let operation =
         if is_restart { status::ScheduledKind::Restart } else { status::ScheduledKind::Switchover };
     let mut entries = std::mem::take(&mut reached.status.scheduled);
-    entries.retain(|it| {
-        it.kind == operation && (args.members.is_empty() || args.members.contains(&it.member.0))
+    entries.retain(|scheduled| {
+        scheduled.kind == operation
+            && (args.members.is_empty() || args.members.contains(&scheduled.member.0))
     });
     if entries.is_empty() {
         return Err(Failure::Refused(format!(

@@ -97,9 +97,11 @@ async fn answer(State(server): State<Arc<Server>>, request: Request) -> Response
             Ok(error(403, "Refused", "A web page of another site has sent this request."))
         }
         "action" => server.action(&parts, is_post).await,
-        "" => {
-            server.members.overview(epoch).await.map(|it| html(200, ui::page(&it, &visitor(&it))))
-        }
+        "" => server
+            .members
+            .overview(epoch)
+            .await
+            .map(|overview| html(200, ui::page(&overview, &visitor(&overview)))),
         "live" => Ok(server.clone().updates(epoch)),
         _ => Ok(serve::file(name)
             .unwrap_or_else(|| error(404, "Not found", "This page does not exist."))),
@@ -125,8 +127,10 @@ impl Server {
     async fn action(&self, parts: &Parts, is_confirmed: bool) -> Result<Response, Failure> {
         let request = ActionRequest { query: parts.uri.query().unwrap_or_default().to_owned() };
         let mut client = self.members.fresh_client().await?;
-        let described =
-            client.describe_action(request.clone()).await.map(|it| it.into_inner().json);
+        let described = client
+            .describe_action(request.clone())
+            .await
+            .map(|overview_response| overview_response.into_inner().json);
         let proposal: Proposal = follow::document(described, "0.4.0; use the command line")?;
         if !is_confirmed {
             return Ok(html(200, forms::proposal(&self.scope, &proposal)));

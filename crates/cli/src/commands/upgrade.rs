@@ -39,7 +39,7 @@ pub struct UpgradeArgs {
 
 fn pause(text: &str) -> Result<Duration, &'static str> {
     howdah_config::parse_duration(text)
-        .filter(|it| it.as_secs() > 0)
+        .filter(|duration| duration.as_secs() > 0)
         .ok_or("write at least one second, such as 90s or 3min")
 }
 

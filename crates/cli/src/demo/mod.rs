@@ -205,7 +205,7 @@ fn print_connection_info(
     let page = layout
         .members
         .last()
-        .map(|it| format!("http://127.0.0.1:{}/ui/", it.rest_port))
+        .map(|member| format!("http://127.0.0.1:{}/ui/", member.rest_port))
         .unwrap_or_default();
     if console.format == Format::Table {
         output::print(&status::list(status, false))?;

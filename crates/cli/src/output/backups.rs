@@ -8,7 +8,7 @@ use super::{bytes, lsn, push_line, table, time};
 const UNKNOWN_COMMIT: &str = "unknown, or before the backup";
 
 fn given(text: String) -> Option<String> {
-    Some(text).filter(|it| !it.is_empty())
+    Some(text).filter(|text| !text.is_empty())
 }
 
 /// Whole seconds suffice here.
@@ -247,9 +247,9 @@ impl BackupsView {
     }
 
     fn text_of_store(&self, tasks: &[TaskView]) -> String {
-        let last_task = tasks
-            .iter()
-            .rfind(|task| task.destination.as_ref().is_none_or(|it| *it == self.destination));
+        let last_task = tasks.iter().rfind(|task| {
+            task.destination.as_ref().is_none_or(|destination| *destination == self.destination)
+        });
         let wal = self.archived_lsn.as_ref().zip(self.archived_at.as_ref());
         let wal = wal.map(|(lsn, at)| {
             format!("archived up to {lsn} at {at}; waiting segments: {}", self.waiting_segments)
@@ -279,24 +279,24 @@ impl BackupsView {
                 ),
                 ("Store error", self.store_error.clone()),
             ]);
-        let row = |it: &BackupView| {
-            let drill = it.drill_ms.map(|ms| format!("drill: {} s", ms.div_ceil(1000)));
-            let remark = if let Some(flaw) = &it.flaw {
+        let row = |backup: &BackupView| {
+            let drill = backup.drill_ms.map(|ms| format!("drill: {} s", ms.div_ceil(1000)));
+            let remark = if let Some(flaw) = &backup.flaw {
                 flaw.clone()
-            } else if it.current {
+            } else if backup.current {
                 drill.unwrap_or_default()
             } else {
                 "other history, or WAL is missing".to_owned()
             };
-            let ended = it.ended.clone().unwrap_or_default();
+            let ended = backup.ended.clone().unwrap_or_default();
             vec![
-                it.label.clone(),
-                it.kind.to_owned(),
-                it.member.clone(),
-                it.timeline.to_string(),
+                backup.label.clone(),
+                backup.kind.to_owned(),
+                backup.member.clone(),
+                backup.timeline.to_string(),
                 ended,
-                bytes(it.bytes),
-                bytes(it.stored_bytes),
+                bytes(backup.bytes),
+                bytes(backup.stored_bytes),
                 remark,
             ]
         };
@@ -320,7 +320,7 @@ impl TaskView {
             self.destination.as_ref().map_or(what.clone(), |store| format!("{what} ({store})"));
         match (&self.ended, self.done) {
             (None, _) => {
-                let progress = self.progress.as_ref().map(|it| format!(", {it}"));
+                let progress = self.progress.as_ref().map(|progress| format!(", {progress}"));
                 format!("the {what} is running on {member}{}", progress.unwrap_or_default())
             }
             (Some(_), true) => format!("the {what} on {member} is complete: {text}"),

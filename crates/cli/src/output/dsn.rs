@@ -61,7 +61,9 @@ impl Target {
     /// libpq's parameters after those for hosts, database and role.
     fn libpq_options(&self) -> Vec<(&'static str, String)> {
         let mut options = Vec::new();
-        options.extend(session_attrs(self.role).map(|it| ("target_session_attrs", it.to_owned())));
+        options.extend(
+            session_attrs(self.role).map(|attrs| ("target_session_attrs", attrs.to_owned())),
+        );
         if let Some(it) = &self.verification {
             options.extend([
                 ("sslmode", it.sslmode().to_owned()),

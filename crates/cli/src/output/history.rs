@@ -37,23 +37,36 @@ pub fn entries(history: &HistoryResponse) -> Vec<Entry<'_>> {
         let reason = reason.clone();
         Change { kind, from, to, epoch, at_ms, reason, ..Change::default() }
     };
-    let alone =
-        history.outages.iter().filter(|outage| !history.changes.iter().any(|it| ends(it, outage)));
-    let outages = alone.map(|it| {
-        let change = other("outage", (&it.from, &it.to), it.to_epoch, it.began_ms, &it.cause);
-        Entry { change: Change { loss: it.loss.clone(), ..change }, outage: Some(it), drill: None }
-    });
-    let drills = history.drills.iter().map(|it| {
-        let ended_ms = it.began_ms.saturating_add(it.rejoin_ms);
+    let alone = history
+        .outages
+        .iter()
+        .filter(|outage| !history.changes.iter().any(|change| ends(change, outage)));
+    let outages = alone.map(|lone| {
+        let change =
+            other("outage", (&lone.from, &lone.to), lone.to_epoch, lone.began_ms, &lone.cause);
         Entry {
-            change: other("drill", (&it.from, &it.to), it.epoch, ended_ms, &it.text),
+            change: Change { loss: lone.loss.clone(), ..change },
+            outage: Some(lone),
+            drill: None,
+        }
+    });
+    let drills = history.drills.iter().map(|result| {
+        let ended_ms = result.began_ms.saturating_add(result.rejoin_ms);
+        Entry {
+            change: other(
+                "drill",
+                (&result.from, &result.to),
+                result.epoch,
+                ended_ms,
+                &result.text,
+            ),
             outage: None,
-            drill: Some(it),
+            drill: Some(result),
         }
     });
     let mut entries: Vec<_> = changes.chain(outages).chain(drills).collect();
     // The clocks of the members can differ, but epochs are in order.
-    entries.sort_by_key(|it| (it.change.epoch, !it.is_change(), it.change.at_ms));
+    entries.sort_by_key(|entry| (entry.change.epoch, !entry.is_change(), entry.change.at_ms));
     entries
 }
 
@@ -93,13 +106,13 @@ pub struct DrillView {
 
 impl From<&Entry<'_>> for EntryView {
     fn from(entry: &Entry<'_>) -> Self {
-        let outage = entry.outage.map(|it| OutageView {
-            began: time(it.began_ms),
-            duration_ms: it.duration_ms,
-            estimate: it.estimate,
-            cause: it.cause.clone(),
-            loss: it.loss.clone(),
-            steps: it.steps.iter().map(EventView::from).collect(),
+        let outage = entry.outage.map(|outage| OutageView {
+            began: time(outage.began_ms),
+            duration_ms: outage.duration_ms,
+            estimate: outage.estimate,
+            cause: outage.cause.clone(),
+            loss: outage.loss.clone(),
+            steps: outage.steps.iter().map(EventView::from).collect(),
         });
         Self {
             change: ChangeView::from(&entry.change),
@@ -164,7 +177,7 @@ fn duration(outage: &Outage) -> String {
 pub fn text(entries: &[Entry<'_>], extended: bool) -> String {
     let row = |Entry { change, outage, .. }: &Entry<'_>| {
         let cause = outage
-            .map(|it| &it.cause)
+            .map(|outage| &outage.cause)
             .filter(|cause| change.kind == "election" && **cause != change.reason);
         vec![
             change.epoch.to_string(),

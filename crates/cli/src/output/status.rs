@@ -97,11 +97,11 @@ fn text(value: Option<impl ToString>) -> Option<String> {
 
 impl From<&ClusterReport> for StatusView {
     fn from(report: &ClusterReport) -> Self {
-        let scheduled = |it: &ScheduledOperation| ScheduledView {
-            operation: it.kind.to_string(),
-            at: time(it.at.0),
-            member: it.member.to_string(),
-            candidate: text(it.candidate.as_ref()),
+        let scheduled = |scheduled: &ScheduledOperation| ScheduledView {
+            operation: scheduled.kind.to_string(),
+            at: time(scheduled.at.0),
+            member: scheduled.member.to_string(),
+            candidate: text(scheduled.candidate.as_ref()),
         };
         let switchover = report.switchover.clone();
         StatusView {
@@ -160,7 +160,9 @@ impl From<&MemberReport> for MemberView {
             postmaster_start: member.started_at.map(|at| time(at.0)),
             tags: member.tags.clone(),
             fenced: member.fenced,
-            pending_restart: pending.map(|(name, it)| (name.clone(), it.to_string())).collect(),
+            pending_restart: pending
+                .map(|(name, change)| (name.clone(), change.to_string()))
+                .collect(),
             replication_state: text(member.replication_state.as_ref()),
             upstream: text(member.upstream.as_ref()),
             troubles: member.problem_texts(),
@@ -185,11 +187,12 @@ pub fn topology(status: &ClusterReport, extended: bool) -> String {
         // The limit ends a loop, which statuses of different ages can form.
         let chain = std::iter::successors(Some(member), upstream).take(status.members.len());
         let mut path: Vec<&str> =
-            chain.filter(|it| !it.leads()).map(|it| it.name.as_str()).collect();
+            chain.filter(|member| !member.leads()).map(|member| member.name.as_str()).collect();
         path.reverse();
         path
     };
-    let mut members: Vec<_> = status.members.iter().map(|it| (it, path(it).len())).collect();
+    let mut members: Vec<_> =
+        status.members.iter().map(|member| (member, path(member).len())).collect();
     members.sort_by_key(|(member, _)| path(member));
     members.extend(status.witnesses.iter().map(|witness| (witness, 0)));
     format_cluster(status, &members, extended)

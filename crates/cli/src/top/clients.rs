@@ -22,11 +22,11 @@ pub(super) fn figure(figure: &ClientFigure) -> String {
         .history
         .rchunks(POINTS_PER_BAR)
         .rev()
-        .map(|it| it.iter().copied().max().flatten())
+        .map(|points| points.iter().copied().max().flatten())
         .collect();
     let scale = bars.iter().flatten().copied().max().unwrap_or(0).max(4) as usize;
     let bar = |value: &Option<u32>| {
-        value.map_or(' ', |it| BARS[(it as usize * (BARS.len() - 1)).div_ceil(scale)])
+        value.map_or(' ', |value| BARS[(value as usize * (BARS.len() - 1)).div_ceil(scale)])
     };
     let graph = bars.iter().map(bar).collect::<String>();
     let width = HISTORY_POINTS / POINTS_PER_BAR;
@@ -45,7 +45,7 @@ pub(super) async fn end_blocker(
     only_statement: bool,
 ) -> Result<()> {
     let is_possible =
-        |it: &&BlockerRow| if only_statement { it.can_be_canceled } else { it.can_be_ended };
+        |row: &&BlockerRow| if only_statement { row.can_be_canceled } else { row.can_be_ended };
     let possible: Vec<_> = clients.blockers.iter().filter(is_possible).collect();
     for it in &possible {
         writeln!(stdout(), "\n{}\n  {}", plain(&blocker(it)), plain(&it.query))?;
@@ -61,7 +61,7 @@ pub(super) async fn end_blocker(
         [only] => Some(only),
         _ => {
             let answer = read_line("\nNumber of the process: ").await?;
-            possible.into_iter().find(|it| answer.trim().parse() == Ok(it.pid))
+            possible.into_iter().find(|row| answer.trim().parse() == Ok(row.pid))
         }
     };
     let Some(chosen) = chosen else {

@@ -45,9 +45,9 @@ pub struct Command {
 
 pub fn command(key: KeyCode, screen: &Screen) -> Option<Command> {
     let member = screen.member();
-    let name = member.map(|it| it.name.as_str());
+    let name = member.map(|row| row.name.as_str());
     // If the leader is selected, the best candidate takes over.
-    let to = |command| match member.filter(|it| !it.leads) {
+    let to = |command| match member.filter(|row| !row.leads) {
         Some(member) => vec![command, "--candidate", &member.name],
         None => vec![command],
     };

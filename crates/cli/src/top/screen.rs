@@ -176,7 +176,7 @@ impl Screen {
             .iter()
             .chain([&summary.outlook])
             .chain(&command)
-            .filter(|it| !it.is_empty());
+            .filter(|text| !text.is_empty());
         lines.extend(
             texts.filter(|_| !is_small).flat_map(|text| wrapped(text, width)).map(Line::from),
         );
@@ -184,14 +184,14 @@ impl Screen {
     }
 
     fn table(&self, width: u16) -> Table<'static> {
-        let texts = |it: &MemberRow| {
+        let texts = |row: &MemberRow| {
             let clients =
-                it.load.connections.map(|usage| format!("{}/{}", usage.used, usage.limit));
-            let disk = it.load.volume.map(|usage| format!("{} %", usage.percent()));
-            let name = format!("{} {}", symbol(it.level), it.name);
+                row.load.connections.map(|usage| format!("{}/{}", usage.used, usage.limit));
+            let disk = row.load.volume.map(|usage| format!("{} %", usage.percent()));
+            let name = format!("{} {}", symbol(row.level), row.name);
             let clients = clients.unwrap_or_default();
             let disk = disk.unwrap_or_default();
-            [&name, &it.host, &it.role, &it.state, &it.lag, &clients, &disk, &it.activity]
+            [&name, &row.host, &row.role, &row.state, &row.lag, &clients, &disk, &row.activity]
                 .map(|text| plain(text))
         };
         let all: Vec<_> = self.overview.members.iter().map(texts).collect();
@@ -230,10 +230,12 @@ impl Screen {
         let known = part
             .figures
             .iter()
-            .filter(|it| it.value.is_some() || it.history.iter().any(Option::is_some));
+            .filter(|figure| figure.value.is_some() || figure.history.iter().any(Option::is_some));
         let style = |level| if level == Level::Ok { Style::new() } else { self.style(level) };
         let mut lines: Vec<_> = known
-            .map(|it| Line::styled(clipped(&clients::figure(it), width.into()), style(it.level)))
+            .map(|known| {
+                Line::styled(clipped(&clients::figure(known), width.into()), style(known.level))
+            })
             .collect();
         for blocker in &part.blockers {
             lines.extend(wrapped(&clients::blocker(blocker), width).into_iter().map(Line::from));
@@ -241,8 +243,8 @@ impl Screen {
                 lines.push(clipped(&format!("     {}", blocker.query), width.into()).dim().into());
             }
         }
-        if part.blockers.iter().any(|it| it.can_be_ended) {
-            let cancel = if part.blockers.iter().any(|it| it.can_be_canceled) {
+        if part.blockers.iter().any(|row| row.can_be_ended) {
+            let cancel = if part.blockers.iter().any(|row| row.can_be_canceled) {
                 "; x cancels its statement"
             } else {
                 ""
@@ -257,11 +259,11 @@ impl Screen {
             .overview
             .members
             .iter()
-            .flat_map(|member| member.problems.iter().map(move |it| (member, it)));
-        let lines = all.flat_map(|(member, it)| {
-            let what = wrapped(&format!("{}: {}", member.name, it.what), width).into_iter();
-            what.map(|line| Line::styled(line, self.style(it.level)))
-                .chain(wrapped(&format!("-> {}", it.remedy), width).into_iter().map(Line::from))
+            .flat_map(|member| member.problems.iter().map(move |advice| (member, advice)));
+        let lines = all.flat_map(|(member, advice)| {
+            let what = wrapped(&format!("{}: {}", member.name, advice.what), width).into_iter();
+            what.map(|line| Line::styled(line, self.style(advice.level)))
+                .chain(wrapped(&format!("-> {}", advice.remedy), width).into_iter().map(Line::from))
         });
         lines.collect()
     }

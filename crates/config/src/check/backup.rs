@@ -18,13 +18,14 @@ impl Checker<'_> {
         let config = self.config;
         let (Some(backup), Some(user)) = (&config.backup, user) else { return };
         let output = Tool::at(backup.program.clone()).as_user(user).arg("version").output();
-        let text =
-            output.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+        let text = output
+            .map(|output| String::from_utf8_lossy(&output.stdout).into_owned())
+            .unwrap_or_default();
         let mut numbers = text
             .trim()
             .trim_start_matches("pgBackRest ")
             .split('.')
-            .map(|it| it.parse().unwrap_or(0));
+            .map(|number| number.parse().unwrap_or(0));
         let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
         if version < MIN_VERSION {
             let what =

@@ -187,13 +187,14 @@ impl Network<'_> {
         let mut known = vec![(&raft.self_addr, resolve(&raft.self_addr).unwrap_or_default())];
         for partner in &raft.partner_addrs {
             let addresses = resolve(partner).unwrap_or_default();
-            let is_served = |it: &SocketAddr| {
+            let is_served = |address: &SocketAddr| {
                 raft.bind_addr.ip().is_unspecified()
-                    && it.port() == raft.bind_addr.port()
-                    && is_of_interface(it.ip())
+                    && address.port() == raft.bind_addr.port()
+                    && is_of_interface(address.ip())
             };
-            let same =
-                known.iter().find(|(_, others)| others.iter().any(|it| addresses.contains(it)));
+            let same = known
+                .iter()
+                .find(|(_, others)| others.iter().any(|address| addresses.contains(address)));
             if let Some((same, _)) =
                 same.or(known.first().filter(|_| addresses.iter().any(is_served)))
             {
@@ -239,10 +240,12 @@ fn is_own(ip: IpAddr) -> bool {
 
 /// Unlike [`is_own`], this is false for all of 127.0.0.0/8 but one address, and does not depend on `ip_nonlocal_bind`.
 pub(crate) fn is_of_interface(ip: IpAddr) -> bool {
-    nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|it| it.address).any(|it| {
-        it.as_sockaddr_in().is_some_and(|it| it.ip() == ip)
-            || it.as_sockaddr_in6().is_some_and(|it| it.ip() == ip)
-    })
+    nix::ifaddrs::getifaddrs().into_iter().flatten().filter_map(|interface| interface.address).any(
+        |address| {
+            address.as_sockaddr_in().is_some_and(|ipv4| ipv4.ip() == ip)
+                || address.as_sockaddr_in6().is_some_and(|ipv6| ipv6.ip() == ip)
+        },
+    )
 }
 
 fn connect(partner: &str) -> Result<(), String> {

@@ -36,7 +36,7 @@ impl Config {
         let Some(os_user) = &judge::server_user(&self.user).filter(|_| !self.is_witness) else {
             return Ok(None);
         };
-        let password = superuser.password.as_ref().map(|it| it.reveal());
+        let password = superuser.password.as_ref().map(|secret| secret.reveal());
         let access =
             Access { bin_dir: &pg.bin_dir, os_user, superuser: &superuser.username, password };
         Running::read(&pg.data_dir, &access)
@@ -66,8 +66,8 @@ pub(crate) fn lost_sockets(config: &Config, running: &Running) -> Vec<Finding> {
     const NAME: &str = "unix_socket_directories";
     let dirs = |list: &str| -> Vec<_> {
         let dirs =
-            list.split(',').map(|it| it.trim().trim_matches('"')).filter(|it| !it.is_empty());
-        dirs.map(|it| paths::resolved(&config.postgresql.data_dir.join(it))).collect()
+            list.split(',').map(|dir| dir.trim().trim_matches('"')).filter(|dir| !dir.is_empty());
+        dirs.map(|dir| paths::resolved(&config.postgresql.data_dir.join(dir))).collect()
     };
     let mut kept = dirs(config.parameters().get(NAME).map_or("", String::as_str));
     kept.push(paths::resolved(&config.socket_dir()));
@@ -77,13 +77,14 @@ pub(crate) fn lost_sockets(config: &Config, running: &Running) -> Vec<Finding> {
             .has_system_socket
             .then(|| paths::resolved(Path::new(sockets::SYSTEM_DIR))),
     );
-    let lost =
-        dirs(running.value(NAME).unwrap_or_default()).into_iter().filter(|it| !kept.contains(it));
+    let lost = dirs(running.value(NAME).unwrap_or_default())
+        .into_iter()
+        .filter(|path| !kept.contains(path));
     let key = format!("postgresql.parameters.{NAME}");
-    lost.map(|it| {
+    lost.map(|path| {
         config.warning(
             &key,
-            &format!("the socket in {} disappears", it.display()),
+            &format!("the socket in {} disappears", path.display()),
             "add this directory",
         )
     })
@@ -93,9 +94,12 @@ pub(crate) fn lost_sockets(config: &Config, running: &Running) -> Vec<Finding> {
 /// The rules in these lines, without comments and with single spaces.
 fn rules<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<String> {
     let words = |line: &str| {
-        line.split_whitespace().take_while(|it| !it.starts_with('#')).collect::<Vec<_>>().join(" ")
+        line.split_whitespace()
+            .take_while(|word| !word.starts_with('#'))
+            .collect::<Vec<_>>()
+            .join(" ")
     };
-    lines.map(words).filter(|it| !it.is_empty()).collect()
+    lines.map(words).filter(|line| !line.is_empty()).collect()
 }
 
 fn access(config: &Config, running: &Running) -> Vec<Finding> {
@@ -108,7 +112,9 @@ fn access(config: &Config, running: &Running) -> Vec<Finding> {
     {
         let read =
             |path: &Path| Some(rules(String::from_utf8_lossy(&std::fs::read(path).ok()?).lines()));
-        let Some(old) = running.value(parameter).and_then(|it| read(it.as_ref())) else { continue };
+        let Some(old) = running.value(parameter).and_then(|value| read(value.as_ref())) else {
+            continue;
+        };
         let new = match pg.data_dir.join("postgresql.conf").exists() {
             _ if !configured.is_empty() => rules(configured.iter().map(String::as_str)),
             true => read(&pg.data_dir.join(format!("{list}.conf"))).unwrap_or_default(),
@@ -116,8 +122,8 @@ fn access(config: &Config, running: &Running) -> Vec<Finding> {
             false => continue,
         };
         let only = |one: &[String], other: &[String], verb: &str| -> Vec<String> {
-            let lines = one.iter().filter(|it| !other.contains(it));
-            lines.map(|it| format!("the line `{}` is {verb}", without_secrets(it))).collect()
+            let lines = one.iter().filter(|line| !other.contains(line));
+            lines.map(|line| format!("the line `{}` is {verb}", without_secrets(line))).collect()
         };
         let mut changes = [only(&old, &new, "removed"), only(&new, &old, "added")].concat();
         changes.extend(
@@ -128,7 +134,7 @@ fn access(config: &Config, running: &Running) -> Vec<Finding> {
         found.extend(changes.iter().map(|what| config.warning(&key, what, remedy)));
     }
     let roles = &pg.authentication;
-    if let Some(method) = running.local_method.as_ref().filter(|it| *it != "peer") {
+    if let Some(method) = running.local_method.as_ref().filter(|method| *method != "peer") {
         let what = format!(
             "on a socket, `{}` authenticates by peer instead of {method}",
             roles.superuser.username
@@ -190,8 +196,8 @@ pub(crate) const AWAITED_SLOTS: &str = "synchronized_standby_slots";
 
 /// Whether this value of [`AWAITED_SLOTS`] names a slot that no standby uses after a takeover.
 pub(crate) fn awaits_unused_slot(config: &Config, value: &str) -> bool {
-    let mut names = value.split(',').map(|it| it.trim().trim_matches('"'));
-    names.any(|it| is_free_name(it) && !config.bootstrap.settings.slots.contains_key(it))
+    let mut names = value.split(',').map(|name| name.trim().trim_matches('"'));
+    names.any(|name| is_free_name(name) && !config.bootstrap.settings.slots.contains_key(name))
 }
 
 fn awaited_slots(config: &Config, running: &Running) -> Vec<Finding> {

@@ -60,7 +60,7 @@ impl Config {
         let is_own =
             |user: &String| [&roles.replication.username, &roles.rewind.username].contains(&user);
         let rules: Vec<Rule> =
-            lines.filter_map(Rule::parse).filter(|it| !it.users.iter().all(is_own)).collect();
+            lines.filter_map(Rule::parse).filter(|rule| !rule.users.iter().all(is_own)).collect();
         proxy.widened(&rules).map(|rule| rule.beginning.clone())
     }
 }
@@ -123,8 +123,8 @@ impl Rule {
             && self
                 .databases
                 .iter()
-                .any(|it| it == database || it == ALL && database != "replication")
-            && self.users.iter().any(|it| it == user || it == ALL)
+                .any(|named| named == database || named == ALL && database != "replication")
+            && self.users.iter().any(|named| named == user || named == ALL)
     }
 
     fn rejects(&self) -> bool {
@@ -144,9 +144,9 @@ impl Proxy<'_> {
         let requests = logins(rules).into_iter().flat_map(|login| [(login, true), (login, false)]);
         requests.into_iter().find_map(|(login, has_tls)| {
             let rules: Vec<&Rule> =
-                rules.iter().filter(|it| it.applies_to(login, has_tls)).collect();
-            let of_member = *rules.iter().find(|it| self.matches(it, self.member))?;
-            let is_stricter = |client| match rules.iter().find(|it| self.matches(it, client)) {
+                rules.iter().filter(|rule| rule.applies_to(login, has_tls)).collect();
+            let of_member = *rules.iter().find(|rule| self.matches(rule, self.member))?;
+            let is_stricter = |client| match rules.iter().find(|rule| self.matches(rule, client)) {
                 Some(direct) => direct.method != of_member.method && direct.method != "trust",
                 None => true,
             };
@@ -185,12 +185,12 @@ fn edges(Network { address, bits }: Network) -> [IpAddr; 2] {
         IpAddr::V4(address) => {
             let all = address.to_bits();
             let hosts = u32::MAX.checked_shr(bits).unwrap_or(0);
-            [all & !hosts, (all | hosts).wrapping_add(1)].map(|it| Ipv4Addr::from(it).into())
+            [all & !hosts, (all | hosts).wrapping_add(1)].map(|bits| Ipv4Addr::from(bits).into())
         }
         IpAddr::V6(address) => {
             let all = address.to_bits();
             let hosts = u128::MAX.checked_shr(bits).unwrap_or(0);
-            [all & !hosts, (all | hosts).wrapping_add(1)].map(|it| Ipv6Addr::from(it).into())
+            [all & !hosts, (all | hosts).wrapping_add(1)].map(|bits| Ipv6Addr::from(bits).into())
         }
     }
 }
@@ -198,7 +198,9 @@ fn edges(Network { address, bits }: Network) -> [IpAddr; 2] {
 /// The pairs of a database and a role that the rules can tell apart.
 fn logins(rules: &[Rule]) -> BTreeSet<(&str, &str)> {
     fn pairs(rule: &Rule) -> impl Iterator<Item = (&str, &str)> {
-        rule.databases.iter().flat_map(|it| rule.users.iter().map(move |user| (&**it, &**user)))
+        rule.databases
+            .iter()
+            .flat_map(|database| rule.users.iter().map(move |user| (&**database, &**user)))
     }
     let named: BTreeSet<_> = rules.iter().flat_map(pairs).collect();
     let users: Vec<_> = named.iter().filter(|(database, _)| *database == ALL).collect();

@@ -75,13 +75,14 @@ pub fn edit(
         if let Some(old) = current
             .parameters
             .get(name)
-            .filter(|it| it.eq_ignore_ascii_case(value) && parameters::is_same(name, it, value))
+            .filter(|old| old.eq_ignore_ascii_case(value) && parameters::is_same(name, old, value))
         {
             value.clone_from(old);
         }
     }
     findings.retain(|finding| !known.contains(finding));
-    let (errors, warnings): (Vec<_>, Vec<_>) = findings.into_iter().partition(|it| it.fails_check);
+    let (errors, warnings): (Vec<_>, Vec<_>) =
+        findings.into_iter().partition(|finding| finding.fails_check);
     if errors.is_empty() { Ok(Edited { settings, warnings }) } else { Err(errors) }
 }
 
@@ -121,14 +122,15 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     section.report_unknown_keys();
     check_rules(&settings, &report);
     super::overruled::warn(&settings, config, &report);
-    let major = config.and_then(|it| howdah_pgdata::install::data_major(&it.postgresql.data_dir));
+    let major =
+        config.and_then(|config| howdah_pgdata::install::data_major(&config.postgresql.data_dir));
     if !major.is_some_and(howdah_pgdata::versions::decodes_on_demand) {
         check_wal_level(&settings, current, &report);
     }
     check_source(&settings, current, config, &report);
     let of_archive = crate::sections::backup::PARAMETERS
         .into_iter()
-        .filter(|_| config.is_some_and(|it| it.backup.is_some()));
+        .filter(|_| config.is_some_and(|config| config.backup.is_some()));
     for name in of_archive.filter(|name| settings.parameters.contains_key(*name)) {
         report.error(
             &Place::Whole,
@@ -137,21 +139,22 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
             "remove it",
         );
     }
-    if !settings.backup.is_empty() && config.is_some_and(|it| it.backup.is_none()) {
+    if !settings.backup.is_empty() && config.is_some_and(|config| config.backup.is_none()) {
         let key = format!("{PREFIX}backup");
         let what = "has no effect without a store";
         report.warn(&Place::Whole, &key, what, "add the section `backup` to each member's file");
     }
     let (errors, warnings) = report.into_findings();
     let mut findings = [errors, warnings].concat();
-    if let Some(config) = config
-        .filter(|_| changes(current, &settings).iter().any(|it| it.key.starts_with(PARAMETERS)))
-    {
+    if let Some(config) = config.filter(|_| {
+        changes(current, &settings).iter().any(|change| change.key.starts_with(PARAMETERS))
+    }) {
         let is_changed = |name: &str| current.parameters.get(name) != settings.parameters.get(name);
-        let of_change =
-            |it: &Finding| it.key.rsplit_once(PARAMETERS).is_some_and(|(_, name)| is_changed(name));
+        let of_change = |finding: &Finding| {
+            finding.key.rsplit_once(PARAMETERS).is_some_and(|(_, name)| is_changed(name))
+        };
         findings.extend(config.check_parameters(&settings).into_iter().filter(of_change));
-        if !findings.iter().any(|it| it.fails_check && of_change(it)) {
+        if !findings.iter().any(|finding| finding.fails_check && of_change(finding)) {
             findings.extend(config.try_parameters(current, &settings));
         }
     }
@@ -182,11 +185,14 @@ fn check_rules(settings: &Settings, report: &Report) {
 }
 
 fn check_wal_level(settings: &Settings, current: &Settings, report: &Report) {
-    let is_logical = |it: &Settings| {
-        it.parameters.get("wal_level").is_some_and(|it| it.eq_ignore_ascii_case("logical"))
+    let is_logical = |settings: &Settings| {
+        settings
+            .parameters
+            .get("wal_level")
+            .is_some_and(|level| level.eq_ignore_ascii_case("logical"))
     };
     let unsupported =
-        settings.slots.iter().find(|(_, it)| it.is_logical() && !is_logical(settings));
+        settings.slots.iter().find(|(_, slot)| slot.is_logical() && !is_logical(settings));
     if let Some((name, _)) = unsupported.filter(|_| is_logical(current)) {
         let what = format!("PostgreSQL would not start, because the slot {name} needs `logical`");
         report.error(
@@ -224,13 +230,14 @@ fn check_source(settings: &Settings, current: &Settings, config: Option<&Config>
 
 /// Replaces what `show-config` prints for a secret by the current value.
 fn restore_secrets(wanted: &mut Json, current: &Settings) {
-    let of_source = current.standby_cluster.iter().map(|it| ("/standby_cluster", &it.parameters));
+    let of_source =
+        current.standby_cluster.iter().map(|source| ("/standby_cluster", &source.parameters));
     for (section, values) in of_source.chain([("/postgresql/parameters", &current.parameters)]) {
         let Some(Json::Object(parameters)) = wanted.pointer_mut(section) else { continue };
         for (name, value) in values {
             if let Some(given) = parameters
                 .get_mut(name)
-                .filter(|it| **it == shown_parameter(name, value) || **it == NOT_SHOWN)
+                .filter(|given| **given == shown_parameter(name, value) || **given == NOT_SHOWN)
             {
                 *given = json!(value);
             }
@@ -239,7 +246,11 @@ fn restore_secrets(wanted: &mut Json, current: &Settings) {
     if let Some(Json::Array(lines)) = wanted.pointer_mut("/postgresql/pg_hba") {
         for line in current.pg_hba.iter().filter(|line| without_secrets(line) != **line) {
             let shown = without_secrets(line);
-            lines.iter_mut().filter(|it| **it == shown).take(1).for_each(|it| *it = json!(line));
+            lines
+                .iter_mut()
+                .filter(|candidate| **candidate == shown)
+                .take(1)
+                .for_each(|hidden| *hidden = json!(line));
         }
     }
 }
@@ -293,7 +304,9 @@ fn json(node: &Node) -> Json {
         Value::Bool(value) => json!(value),
         Value::Text(text) => json!(text),
         Value::List(items) => items.iter().map(json).collect(),
-        Value::Map(entries) => entries.iter().map(|it| (it.key.clone(), json(&it.node))).collect(),
+        Value::Map(entries) => {
+            entries.iter().map(|entry| (entry.key.clone(), json(&entry.node))).collect()
+        }
     }
 }
 

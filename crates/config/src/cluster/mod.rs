@@ -37,7 +37,7 @@ fn with_pause(mut config: Value, state: &ClusterState) -> Value {
 
 /// Replaces the values that only the role admin may see.
 pub fn hide_private_parameters(settings: &mut Settings) {
-    let of_source = settings.standby_cluster.iter_mut().flat_map(|it| &mut it.parameters);
+    let of_source = settings.standby_cluster.iter_mut().flat_map(|source| &mut source.parameters);
     for (name, value) in settings.parameters.iter_mut().chain(of_source) {
         if is_private_parameter(name, value) {
             NOT_SHOWN.clone_into(value);

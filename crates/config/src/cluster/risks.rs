@@ -10,9 +10,10 @@ impl Change {
         let new = self.new.as_deref();
         let number = |value: Option<&str>| value?.parse::<f64>().ok();
         let is_off = |value: Option<&str>| {
-            value.is_some_and(|it| crate::schema::reader::boolean(it) == Some(false))
+            value.is_some_and(|value| crate::schema::reader::boolean(value) == Some(false))
         };
-        let stops = new.is_none_or(|it| it.is_empty() || it == "never") || is_off(new);
+        let stops =
+            new.is_none_or(|schedule| schedule.is_empty() || schedule == "never") || is_off(new);
         let trusts = |lines: Option<&str>| {
             let lines = lines.unwrap_or_default().lines().filter(|line| line.starts_with("host"));
             lines.filter(|line| line.split_whitespace().skip(4).any(|word| word == "trust")).count()
@@ -41,7 +42,7 @@ impl Change {
                 "WAL may no longer be archived"
             }
             "backup.schedule" | "backup.full_schedule"
-                if stops && old.is_some_and(|it| it != "never") =>
+                if stops && old.is_some_and(|schedule| schedule != "never") =>
             {
                 "scheduled backups may stop"
             }

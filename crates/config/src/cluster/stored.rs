@@ -64,7 +64,9 @@ pub fn from_store(
 /// The values by their paths. A slot is one value.
 fn split(path: &str, value: &Value) -> Vec<(String, Value)> {
     match value.as_object().filter(|_| !path.starts_with("slots.")) {
-        Some(keys) => keys.iter().flat_map(|(key, it)| split(&joined(path, key), it)).collect(),
+        Some(keys) => {
+            keys.iter().flat_map(|(key, value)| split(&joined(path, key), value)).collect()
+        }
         None => vec![(path.to_owned(), value.clone())],
     }
 }
@@ -81,9 +83,9 @@ fn is_set(config: &Config, key: &str) -> bool {
 /// Whether `path` is this key or a part of its value. The last step of a path can list several parameters.
 fn concerns(path: &str, key: &str) -> bool {
     let listed =
-        path.strip_prefix("postgresql.parameters.").into_iter().flat_map(|it| it.split(", "));
+        path.strip_prefix("postgresql.parameters.").into_iter().flat_map(|names| names.split(", "));
     path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-        || listed.map(|name| joined("postgresql.parameters", name)).any(|it| it == key)
+        || listed.map(|name| joined("postgresql.parameters", name)).any(|path| path == key)
 }
 
 fn why_unfit(key: &str, value: &Value, stored: &Value, servers: usize) -> Option<&'static str> {
@@ -120,7 +122,7 @@ mod tests {
             synchronous_mode_strict: true,
             pg_hba: vec!["hostssl shop app all cert".to_owned()],
             parameters: [("work_mem", "7MB"), ("app.mode", "old")]
-                .map(|(name, it)| (name.into(), it.into()))
+                .map(|(name, value)| (name.into(), value.into()))
                 .into(),
             slots: [("copy".to_owned(), PermanentSlot::Physical), ("cdc".to_owned(), logical)]
                 .into(),

@@ -17,11 +17,13 @@ const SOCKETS: &str = "unix_socket_directories";
 
 /// Howdah would apply these.
 pub(super) fn remove_ignored(root: &mut Node, report: &Report) {
-    let entries =
-        root.at(&["postgresql", "parameters"]).map(|it| it.entries().to_vec()).unwrap_or_default();
+    let entries = root
+        .at(&["postgresql", "parameters"])
+        .map(|node| node.entries().to_vec())
+        .unwrap_or_default();
     for entry in entries
         .iter()
-        .filter(|it| ONLY_CLUSTER_WIDE.contains(&it.key.to_ascii_lowercase().as_str()))
+        .filter(|entry| ONLY_CLUSTER_WIDE.contains(&entry.key.to_ascii_lowercase().as_str()))
     {
         root.remove(&["postgresql", "parameters", &entry.key]);
         let key = format!("postgresql.parameters.{}", entry.key);
@@ -39,8 +41,9 @@ pub(super) fn remove_ignored(root: &mut Node, report: &Report) {
 pub(super) fn remove_awaited_slots(root: &mut Node, config: &Config, report: &Report) {
     let path = ["bootstrap", "dcs", "postgresql", "parameters", takeover::AWAITED_SLOTS];
     for path in [&path[..], &path[2..]] {
-        let is_void =
-            |node: &&Node| node.text().is_some_and(|it| takeover::awaits_unused_slot(config, &it));
+        let is_void = |node: &&Node| {
+            node.text().is_some_and(|text| takeover::awaits_unused_slot(config, &text))
+        };
         if let Some(place) = root.at(path).filter(is_void).map(|node| node.place.clone()) {
             root.remove(path);
             let what = "is left out, because it names the slots of Patroni's members";
@@ -82,9 +85,9 @@ pub(super) fn add(root: &mut Node, config: &Config, running: Option<&Running>) -
         ),
     }
     let differences =
-        running.into_iter().flat_map(|it| takeover::parameters::differences(config, it));
+        running.into_iter().flat_map(|running| takeover::parameters::differences(config, running));
     let mut kept = Vec::new();
-    for it in differences.filter(|it| it.cause == Cause::Omitted) {
+    for it in differences.filter(|difference| difference.cause == Cause::Omitted) {
         // The other members can have other values in their files.
         let is_common = it.now.source == "default" || ONLY_CLUSTER_WIDE.contains(&it.name);
         let path = ["bootstrap", "dcs", "postgresql", "parameters", it.name];
@@ -100,7 +103,7 @@ pub(super) fn add(root: &mut Node, config: &Config, running: Option<&Running>) -
 /// What clients of REST can no longer do.
 pub(super) fn of_rest(config: &Config) -> Vec<Finding> {
     let rest = &config.restapi;
-    let has_certificates = rest.certificates.as_ref().is_some_and(|it| it.clients.is_some());
+    let has_certificates = rest.certificates.as_ref().is_some_and(|files| files.clients.is_some());
     let has_credentials = rest.authentication.is_some() || has_certificates;
     let all = [
         (

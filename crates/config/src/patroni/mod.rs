@@ -107,24 +107,28 @@ fn errors_in(sources: &Sources, text: String) -> Vec<Finding> {
         Err(ConfigError::Invalid { findings, warnings, .. }) => [findings, warnings].concat(),
         Err(_) => Vec::new(),
     };
-    findings.retain(|it| it.fails_check);
+    findings.retain(|finding| finding.fails_check);
     findings
 }
 
 fn render(sources: &Sources, root: &Node, findings: Vec<Finding>, added: Vec<String>) -> Imported {
     let (mut errors, warnings): (Vec<_>, Vec<_>) =
-        findings.into_iter().partition(|it| it.fails_check);
-    let (not_needed, others): (Vec<_>, Vec<_>) = warnings.into_iter().partition(|it| it.not_needed);
+        findings.into_iter().partition(|finding| finding.fails_check);
+    let (not_needed, others): (Vec<_>, Vec<_>) =
+        warnings.into_iter().partition(|finding| finding.not_needed);
     // Howdah rejects the keys that Patroni has ignored, so they must not stay.
-    let is_ignored = |it: &Finding| {
-        it.what.ends_with("ignored, as in Patroni") || it.what.ends_with("left out, as in Patroni")
+    let is_ignored = |finding: &Finding| {
+        finding.what.ends_with("ignored, as in Patroni")
+            || finding.what.ends_with("left out, as in Patroni")
     };
     let (ignored, kept): (Vec<_>, Vec<_>) = others.into_iter().partition(is_ignored);
     // Findings about a password name its key, but concern another one.
     let is_password = |key: &str| key.ends_with(".password") && keys::find(key).is_some();
-    let lost = kept.iter().filter(|it| [PARAMETERS_BY_ROLE, SITE].contains(&it.what.as_str()));
-    let left_out = not_needed.iter().chain(&ignored).chain(lost).map(|it| it.key.as_str());
-    let left_out = left_out.filter(|it| !is_password(it));
+    let lost =
+        kept.iter().filter(|finding| [PARAMETERS_BY_ROLE, SITE].contains(&finding.what.as_str()));
+    let left_out =
+        not_needed.iter().chain(&ignored).chain(lost).map(|finding| finding.key.as_str());
+    let left_out = left_out.filter(|key| !is_password(key));
     let left_out: Vec<&str> = left_out.chain(translate::MARKS).collect();
     let mut body = String::new();
     yaml::write_section(&mut body, root.entries(), ("", 0), &left_out);
@@ -154,7 +158,7 @@ fn render(sources: &Sources, root: &Node, findings: Vec<Finding>, added: Vec<Str
     ];
     for (heading, remarks) in groups.into_iter().filter(|(_, remarks)| !remarks.is_empty()) {
         let _ = writeln!(text, "#\n# {heading}:");
-        text.extend(remarks.iter().map(|it| format!("# - {}\n", one_line(it))));
+        text.extend(remarks.iter().map(|remark| format!("# - {}\n", one_line(remark))));
     }
     Imported { text: format!("{text}\n{body}"), errors: errors.len() }
 }

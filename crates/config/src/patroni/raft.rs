@@ -18,19 +18,20 @@ fn with_port(host: &str) -> String {
 
 /// Which of the listed members is this one. `own` can be another name for it, or that of a load balancer.
 fn position_of_own(own: Option<&str>, listed: &[String]) -> Option<usize> {
-    let literal = listed.iter().position(|it| own.is_some_and(|own| addresses::is_same(own, it)));
+    let literal =
+        listed.iter().position(|address| own.is_some_and(|own| addresses::is_same(own, address)));
     if literal.is_some() || listed.is_empty() {
         return literal;
     }
     let lookup = |text: &str| resolve(text).unwrap_or_default();
     let own = own.map(lookup).unwrap_or_default();
-    let listed = listed.iter().map(|it| lookup(it)).collect::<Vec<_>>();
+    let listed = listed.iter().map(|address| lookup(address)).collect::<Vec<_>>();
     let only = |is_it: &dyn Fn(&SocketAddr) -> bool| {
         let mut found = (0..listed.len()).filter(|nth| listed[*nth].iter().any(is_it));
         found.next().filter(|_| found.next().is_none())
     };
-    only(&|it| own.contains(it))
-        .or_else(|| only(&|it| !it.ip().is_loopback() && is_of_interface(it.ip())))
+    only(&|address| own.contains(address))
+        .or_else(|| only(&|address| !address.ip().is_loopback() && is_of_interface(address.ip())))
 }
 
 /// Adds the keys that are missing.

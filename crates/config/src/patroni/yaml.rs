@@ -25,7 +25,7 @@ pub(super) fn write_section(
             }
             Value::List(items) if !items.is_empty() => {
                 let items: String =
-                    items.iter().map(|it| format!("\n{indent}  - {}", inline(it))).collect();
+                    items.iter().map(|node| format!("\n{indent}  - {}", inline(node))).collect();
                 writeln!(text, "{indent}{key}:{items}")
             }
             _ => writeln!(text, "{indent}{key}: {}", inline(node)),

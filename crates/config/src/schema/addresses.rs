@@ -151,7 +151,7 @@ pub(crate) fn listen_ip(host: &str) -> Option<IpAddr> {
 
 /// An IPv4 address with fewer than four parts, such as `127.1`, as the C library reads it.
 pub(crate) fn short_ipv4(host: &str) -> Option<IpAddr> {
-    let parts: Vec<u8> = host.split('.').map(|it| it.parse().ok()).collect::<Option<_>>()?;
+    let parts: Vec<u8> = host.split('.').map(|part| part.parse().ok()).collect::<Option<_>>()?;
     match parts[..] {
         [d] => Some([0, 0, 0, d].into()),
         [a, d] => Some([a, 0, 0, d].into()),

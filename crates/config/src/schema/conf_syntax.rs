@@ -92,8 +92,8 @@ fn assignment(text: &str) -> Option<(String, Option<String>, &str)> {
         return Some((name, None, rest));
     }
     // SQL converts a word without quotes to lower case.
-    let (value, rest) =
-        quoted(rest, false).or_else(|| word(rest).map(|(it, rest)| (it.to_lowercase(), rest)))?;
+    let (value, rest) = quoted(rest, false)
+        .or_else(|| word(rest).map(|(name, rest)| (name.to_lowercase(), rest)))?;
     Some((name, Some(value), rest))
 }
 
@@ -103,7 +103,7 @@ fn conf_value(text: &str) -> Option<String> {
         // On a command line, `a#b` is more likely a value than one with a comment.
         None => word(text)
             .filter(|(_, rest)| !rest.starts_with('#'))
-            .map(|(it, rest)| (it.to_owned(), rest))?,
+            .map(|(value, rest)| (value.to_owned(), rest))?,
     };
     is_comment(rest).then_some(value)
 }

@@ -131,7 +131,9 @@ pub fn suggestion(asked: &str) -> Option<&'static str> {
 /// Whether the value must not be shown.
 pub fn is_secret(path: &str) -> bool {
     let is_secret_option = |name: &str| {
-        name.rsplit(['-', '_']).next().is_some_and(|it| ["key", "secret", "token"].contains(&it))
+        name.rsplit(['-', '_'])
+            .next()
+            .is_some_and(|last| ["key", "secret", "token"].contains(&last))
     };
     path.rsplit('.').next() == Some("password")
         || ["backup.options.", "backup.second.options."]

@@ -193,12 +193,14 @@ fn checked_value(
             report.error(place, &path, what, &remedy);
             return None;
         };
-        let nearest = check::nearest_limit(&value, row).filter(|it| check_value(name, it).is_ok());
-        let result =
-            nearest.as_ref().map_or("it is left out".to_owned(), |it| format!("{it} is used"));
+        let nearest =
+            check::nearest_limit(&value, row).filter(|limit| check_value(name, limit).is_ok());
+        let result = nearest
+            .as_ref()
+            .map_or("it is left out".to_owned(), |limit| format!("{limit} is used"));
         report.tolerated(place, &path, (&what, &result), &remedy);
         let is_tolerated = matches!(report.origin.get(), Origin::Patroni);
-        return nearest.filter(|_| is_tolerated).map(|it| report.corrected(&path, it));
+        return nearest.filter(|_| is_tolerated).map(|limit| report.corrected(&path, limit));
     }
     let Some(row) = row else { return Some(value) };
     if let Some((what, remedy)) = check::surprise(&value, row) {
@@ -280,15 +282,16 @@ fn newest_row(name: &str) -> Option<&'static table::Row> {
 
 /// Whether two values of a parameter differ at most in their spelling.
 pub(crate) fn is_same(name: &str, one: &str, other: &str) -> bool {
-    let is_equivalent =
-        |row| check::meaning(one, row).is_some_and(|it| Some(it) == check::meaning(other, row));
+    let is_equivalent = |row| {
+        check::meaning(one, row).is_some_and(|first| Some(first) == check::meaning(other, row))
+    };
     one == other || newest_row(name).is_some_and(is_equivalent)
 }
 
 /// Whether a section `parameters` can set this one.
 pub(crate) fn is_settable(name: &str) -> bool {
-    !IGNORED.iter().chain(REJECTED).any(|(it, _)| *it == name)
-        && !REQUIRED_VALUES.iter().any(|it| it.0 == name)
+    !IGNORED.iter().chain(REJECTED).any(|(known, _)| *known == name)
+        && !REQUIRED_VALUES.iter().any(|required| required.0 == name)
 }
 
 /// Whether any supported version has this parameter.

@@ -48,7 +48,7 @@ pub(crate) fn in_file(section: &Section<'_>, key: &str) -> Option<Secret> {
 pub(crate) fn read_again(path: &Path) -> Option<Secret> {
     let bytes = read_limited(path).ok()?;
     let text = howdah_pki::text::decode(&bytes).ok()?;
-    let password = Some(text.trim_end_matches(['\n', '\r'])).filter(|it| is_password(it))?;
+    let password = Some(text.trim_end_matches(['\n', '\r'])).filter(|text| is_password(text))?;
     Some(Secret::new(password.to_owned()))
 }
 

@@ -170,7 +170,7 @@ impl<'a> Section<'a> {
         let is_variable = matches!(self.place(key), Place::Env(_));
         let quotes: &[char] = if is_variable { &['\'', '"'] } else { &[] };
         let items = self.items(key, ',', quotes);
-        self.resolved(key, items.iter().map(|it| it.0.as_str()).collect::<Vec<_>>().join(", "));
+        self.resolved(key, items.iter().map(|item| item.0.as_str()).collect::<Vec<_>>().join(", "));
         items
     }
 

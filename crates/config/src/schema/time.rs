@@ -179,7 +179,7 @@ mod tests {
             "Wed, 01 May 2030 14:30:00 +0200",
         ] {
             assert_eq!(
-                parse(text).map(|it| it.to_string()).as_deref(),
+                parse(text).map(|time| time.to_string()).as_deref(),
                 Ok("2030-05-01T12:30:00Z"),
                 "{text}"
             );

@@ -137,7 +137,8 @@ impl Node {
     pub(crate) fn set_default(&mut self, key: &str, value: impl Into<Value>, place: &Place) {
         let path: Vec<&str> = key.split('.').collect();
         let mut sections = (0..path.len()).filter_map(|length| self.at(&path[..length]));
-        if !self.has(key) && sections.all(|it| matches!(it.value, Value::Map(_) | Value::Null)) {
+        if !self.has(key) && sections.all(|node| matches!(node.value, Value::Map(_) | Value::Null))
+        {
             self.put(&path, Node { place: place.clone(), value: value.into() });
         }
     }
@@ -159,7 +160,9 @@ impl Node {
     /// Keeps only the last entry of each key, and adds the path and the position of each repetition to `found`.
     pub(crate) fn remove_duplicates(&mut self, path: &str, found: &mut Vec<(String, Place)>) {
         match &mut self.value {
-            Value::List(items) => items.iter_mut().for_each(|it| it.remove_duplicates(path, found)),
+            Value::List(items) => {
+                items.iter_mut().for_each(|node| node.remove_duplicates(path, found))
+            }
             Value::Map(entries) => {
                 let mut positions = BTreeMap::new();
                 for mut entry in std::mem::take(entries) {

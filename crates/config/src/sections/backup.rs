@@ -91,7 +91,7 @@ impl BackupConfig {
     }
 
     pub fn follows_archive(&self) -> bool {
-        self.first_data.as_ref().is_some_and(|it| it.follow)
+        self.first_data.as_ref().is_some_and(|first_data| first_data.follow)
     }
 
     /// The member whose directory is the store.
@@ -150,7 +150,7 @@ fn read_store(
         destination: format!(
             "{}{}",
             written.trim_end_matches('/'),
-            place.map(|it| format!(" on {it}")).unwrap_or_default()
+            place.map(|place| format!(" on {place}")).unwrap_or_default()
         ),
         store,
         path,
@@ -165,8 +165,8 @@ fn read_store(
         jobs: common.value("jobs"),
         archive_timeout: common.value("archive_timeout"),
         use_for_copies: Some(common.value::<String>("use_for_copies"))
-            .filter(|it| it != "auto")
-            .map(|it| it == "always"),
+            .filter(|choice| choice != "auto")
+            .map(|choice| choice == "always"),
         port: common.value("port"),
         program: common.value::<String>("program").into(),
         first_data: None,
@@ -275,7 +275,8 @@ pub(super) fn check(top: &Section<'_>, config: &Config) {
             "remove one of them",
         );
     }
-    let has_time = backup.first_data.as_ref().is_some_and(|it| it.store_as_of.is_some());
+    let has_time =
+        backup.first_data.as_ref().is_some_and(|first_data| first_data.store_as_of.is_some());
     if has_time && backup.stores().all(BackupConfig::is_directory) {
         section.section("bootstrap").error(
             "store_as_of",

@@ -93,7 +93,9 @@ pub fn values(document: &Value) -> BTreeMap<String, String> {
     let mut open = vec![(String::new(), document)];
     while let Some((path, value)) = open.pop() {
         match value.as_object() {
-            Some(section) => open.extend(section.iter().map(|(key, it)| (joined(&path, key), it))),
+            Some(section) => {
+                open.extend(section.iter().map(|(key, value)| (joined(&path, key), value)))
+            }
             None => drop(all.insert(path, text(value))),
         }
     }

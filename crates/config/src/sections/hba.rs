@@ -52,7 +52,8 @@ pub(super) fn lines(section: &Section<'_>, key: &'static str) -> Vec<String> {
 
 /// Reads lines for pg_ident.conf.
 pub(super) fn ident_lines(section: &Section<'_>, key: &'static str) -> Vec<String> {
-    let lines: Vec<String> = checked(section, key, ident_line).into_iter().map(|it| it.0).collect();
+    let lines: Vec<String> =
+        checked(section, key, ident_line).into_iter().map(|line| line.0).collect();
     section.resolved(key, lines.join("\n"));
     lines
 }

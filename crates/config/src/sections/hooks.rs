@@ -115,7 +115,7 @@ fn method(name: String, section: &Section<'_>, known: &[&str]) -> Option<Method>
     let option =
         |Entry { key, node, .. }: &Entry| Some(format!("--{key}={}", section.single(key, node)?));
     let options =
-        section.entries.iter().filter(|it| !is_known(&it.key)).filter_map(option).collect();
+        section.entries.iter().filter(|entry| !is_known(&entry.key)).filter_map(option).collect();
     let no_params = is_on(section, "no_params");
     let recovery = BTreeMap::new();
     Some(Method { name, script, options, no_params, recovery, keeps_recovery: false })

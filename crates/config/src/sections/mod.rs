@@ -212,7 +212,7 @@ fn check_ports(top: &Section<'_>, config: &Config) {
         config
             .backup
             .iter()
-            .map(|it| ("backup", "port", SocketAddr::new(raft.bind_addr.ip(), it.port))),
+            .map(|backup| ("backup", "port", SocketAddr::new(raft.bind_addr.ip(), backup.port))),
     );
     ports.extend(postgres_ips.map(|ip| ("postgresql", "listen", SocketAddr::new(ip, pg.port))));
     let overlap = |a: SocketAddr, b: SocketAddr| {

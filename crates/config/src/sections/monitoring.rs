@@ -63,10 +63,10 @@ pub(super) fn read_webhook(top: &Section<'_>) -> Option<Webhook> {
         _ => WebhookFormat::Howdah,
     };
     let level: String = section.value("level");
-    let level = Level::ALL.into_iter().find(|it| it.name() == level).unwrap_or_default();
+    let level = Level::ALL.into_iter().find(|known| known.name() == level).unwrap_or_default();
     if authorization
         .as_ref()
-        .is_some_and(|it| !it.reveal().bytes().all(|c| (b' '..=b'~').contains(&c)))
+        .is_some_and(|secret| !secret.reveal().bytes().all(|c| (b' '..=b'~').contains(&c)))
     {
         section.error(
             "authorization_file",

@@ -69,7 +69,8 @@ fn read(
 /// The position, name and value of each option: `encoding: UTF8` or `data-checksums` in a file, and
 /// `encoding=UTF8,data-checksums` in a variable.
 fn options(section: &Section<'_>, key: &str) -> Vec<(Place, String, Option<String>)> {
-    let of_entry = |it: &Entry| (it.place.clone(), it.key.clone(), section.single(key, &it.node));
+    let of_entry =
+        |entry: &Entry| (entry.place.clone(), entry.key.clone(), section.single(key, &entry.node));
     let of_item = |item: &Node| match &item.value {
         Value::Map(entries) => entries.iter().map(of_entry).collect(),
         _ => vec![(item.place.clone(), item.text().unwrap_or_default(), None)],

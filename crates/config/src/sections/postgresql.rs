@@ -171,7 +171,7 @@ fn check_for_patroni(section: &Section<'_>, config: &Config) {
     let own = &config.postgresql.parameters;
     let common = &config.bootstrap.settings.parameters;
     for name in
-        keys::patroni::ONLY_CLUSTER_WIDE.into_iter().filter(|it| !STANDBY_LIMITS.contains(it))
+        keys::patroni::ONLY_CLUSTER_WIDE.into_iter().filter(|name| !STANDBY_LIMITS.contains(name))
     {
         if let Some((own, common)) = own.get(name).zip(common.get(name))
             && !parameters::is_same(name, own, common)

@@ -121,7 +121,7 @@ pub(crate) fn listen(section: &Section<'_>, default: SocketAddr) -> (SocketAddr,
 
 fn patroni_version(section: &Section<'_>) -> Option<String> {
     let version = section.text("patroni_version")?;
-    if version.split('.').map(|it| it.parse::<u16>().is_ok()).ne([true; 3]) {
+    if version.split('.').map(|part| part.parse::<u16>().is_ok()).ne([true; 3]) {
         let remedy = format!("write three numbers, such as {PATRONI_VERSION}");
         section.error("patroni_version", format!("invalid version `{version}`"), &remedy);
     }

@@ -24,8 +24,10 @@ pub(super) fn read(dcs: &Section<'_>) -> Option<StandbyCluster> {
         );
     }
     let parameter = |name: &str| {
-        let value =
-            section.text(name).map(|it| it.trim().to_owned()).filter(|it| !it.is_empty())?;
+        let value = section
+            .text(name)
+            .map(|value| value.trim().to_owned())
+            .filter(|value| !value.is_empty())?;
         if settings::quote(name, &value).is_err() {
             section.error(
                 name,
@@ -44,7 +46,7 @@ fn hosts(section: &Section<'_>) -> Vec<SourceHost> {
     let hosts = section.list("host");
     let ports = section.list("port");
     let ports: Vec<Option<u16>> =
-        ports.iter().map(|(text, _)| text.parse().ok().filter(|it| *it > 0)).collect();
+        ports.iter().map(|(text, _)| text.parse().ok().filter(|port| *port > 0)).collect();
     if ports.contains(&None) || ports.len() > 1 && ports.len() != hosts.len() {
         section.error(
             "port",
@@ -72,13 +74,13 @@ pub(crate) fn document(source: &StandbyCluster) -> Value {
         source.hosts.iter().map(part).collect::<Vec<_>>().join(",")
     };
     let mut section = json!(source.parameters);
-    let first = source.hosts.first().map_or(DEFAULT_PORT, |it| it.port);
-    section["port"] = match source.hosts.iter().all(|it| it.port == first) {
+    let first = source.hosts.first().map_or(DEFAULT_PORT, |host| host.port);
+    section["port"] = match source.hosts.iter().all(|host| host.port == first) {
         true => json!(first),
-        false => json!(list(|it| it.port.to_string())),
+        false => json!(list(|host| host.port.to_string())),
     };
     if !source.hosts.is_empty() {
-        section["host"] = json!(list(|it| it.host.clone()));
+        section["host"] = json!(list(|host| host.host.clone()));
     }
     if let Some(slot) = &source.slot {
         section["primary_slot_name"] = json!(slot);
@@ -98,7 +100,7 @@ pub(crate) fn mistake(
     source: &StandbyCluster,
     config: &Config,
 ) -> Option<(&'static str, &'static str, &'static str)> {
-    let follows_archive = config.backup.as_ref().is_some_and(|it| it.follows_archive());
+    let follows_archive = config.backup.as_ref().is_some_and(|backup| backup.follows_archive());
     let has_password = config.postgresql.authentication.replication.password.is_some();
     match source.hosts.is_empty() {
         _ if config.is_witness => None,

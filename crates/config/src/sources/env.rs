@@ -41,7 +41,11 @@ pub(super) fn apply(root: &mut Node, sources: &Sources, report: &Report) {
         let place = Place::Env(name.clone());
         report.error(&place, "", "its value is not valid UTF-8", "correct or unset it");
     }
-    if sources.variables.get(container::VARIABLE).is_some_and(|it| it != "true" && it != "false") {
+    if sources
+        .variables
+        .get(container::VARIABLE)
+        .is_some_and(|value| value != "true" && value != "false")
+    {
         let place = Place::Env(container::VARIABLE.to_owned());
         report.error(&place, "", "has an invalid value", "write true or false");
     }

@@ -84,7 +84,9 @@ impl Image<'_> {
             );
         }
         let bytes = password::read_limited(Path::new(&path)).map_err(|why| why.to_string());
-        match bytes.and_then(|it| howdah_pki::text::decode(&it).map_err(|why| why.to_string())) {
+        match bytes
+            .and_then(|bytes| howdah_pki::text::decode(&bytes).map_err(|why| why.to_string()))
+        {
             Ok(text) => Some((text.trim_end_matches(['\r', '\n']).to_owned(), place)),
             Err(why) => {
                 self.report.error(
@@ -183,7 +185,7 @@ impl Image<'_> {
         let has_files = self
             .root
             .find("tls")
-            .is_some_and(|it| it.entries().iter().any(|it| it.key != "extra_hosts"));
+            .is_some_and(|node| node.entries().iter().any(|entry| entry.key != "extra_hosts"));
         if has_files
             || ["raft.password", "raft.password_file", "insecure"]
                 .iter()

@@ -111,7 +111,7 @@ impl Sources {
         }
         sources.host_name = std::fs::read_to_string("/proc/sys/kernel/hostname")
             .ok()
-            .map(|it| it.trim().to_owned());
+            .map(|name| name.trim().to_owned());
         sources.take_variables(std::env::vars_os());
         Ok(sources)
     }
@@ -122,7 +122,7 @@ impl Sources {
     /// If something cannot be read.
     pub fn for_listening(path: &Path) -> Result<Self, ConfigError> {
         let socket = socket2::Socket::new(socket2::Domain::IPV6, socket2::Type::STREAM, None);
-        let has_both_families = matches!(socket.and_then(|it| it.only_v6()), Ok(false));
+        let has_both_families = matches!(socket.and_then(|socket| socket.only_v6()), Ok(false));
         Ok(Self { has_both_families, ..Self::read(path)? })
     }
 

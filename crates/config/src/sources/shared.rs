@@ -52,7 +52,7 @@ impl Listed {
         let host = self.address.host.as_str();
         match &self.name {
             Some(own) => own == name,
-            None => [host, short_name(host)].iter().any(|it| it.eq_ignore_ascii_case(name)),
+            None => [host, short_name(host)].iter().any(|own| own.eq_ignore_ascii_case(name)),
         }
     }
 }
@@ -67,7 +67,7 @@ pub(super) fn apply(root: &mut Node, sources: &Sources, report: &Report) {
     let variable =
         |name: &str| sources.variables.get(name).or(sources.other_variables.get(name)).cloned();
     expand_key(root, "name", &variable, report);
-    let listed_at = root.find(MEMBERS).filter(|_| root.has(MEMBERS)).map(|it| it.place.clone());
+    let listed_at = root.find(MEMBERS).filter(|_| root.has(MEMBERS)).map(|node| node.place.clone());
     if let Some((place, host)) = listed_at.as_ref().zip(sources.host_name.as_deref()) {
         root.set_default("name", short_name(host), place);
     }
@@ -112,8 +112,9 @@ fn derive_addresses(root: &mut Node, name: &str, place: &Place, report: &Report)
         );
     }
     let self_addr = root.find("raft.self_addr").and_then(Node::text).unwrap_or_default();
-    let is_own =
-        |it: &Listed| it.has_name(name) || addresses::is_same(&it.address.to_string(), &self_addr);
+    let is_own = |listed: &Listed| {
+        listed.has_name(name) || addresses::is_same(&listed.address.to_string(), &self_addr)
+    };
     let all = members(&Section::root(report, root).section("raft"));
     let (own, others): (Vec<_>, Vec<_>) = all.into_iter().partition(is_own);
     if own.len() != 1 {
@@ -122,10 +123,13 @@ fn derive_addresses(root: &mut Node, name: &str, place: &Place, report: &Report)
         report.error(place, MEMBERS, format!("has {count} for this member, `{name}`"), remedy);
     }
     // After an error, any valid address prevents a second message.
-    let own = own.first().map_or(format!("localhost:{RAFT_PORT}"), |it| it.address.to_string());
+    let own =
+        own.first().map_or(format!("localhost:{RAFT_PORT}"), |listed| listed.address.to_string());
     root.set_default("raft.self_addr", own.as_str(), place);
-    let item =
-        |it: &Listed| Node { place: place.clone(), value: Value::Text(it.address.to_string()) };
+    let item = |listed: &Listed| Node {
+        place: place.clone(),
+        value: Value::Text(listed.address.to_string()),
+    };
     root.set_default("raft.partner_addrs", Value::List(others.iter().map(item).collect()), place);
     root.set_default("postgresql.listen", "*:5432", place);
 }

@@ -49,11 +49,11 @@ impl Heard {
     }
 
     pub fn apart(&self) -> Option<Apart> {
-        self.apart.clone().filter(|(_, at)| at.elapsed() < REMEMBERED_FOR).map(|(it, _)| it)
+        self.apart.clone().filter(|(_, at)| at.elapsed() < REMEMBERED_FOR).map(|(apart, _)| apart)
     }
 
     pub fn stop_waiting(&mut self) {
-        self.apart.take_if(|(it, _)| matches!(it, Apart::Awaits { .. }));
+        self.apart.take_if(|(apart, _)| matches!(apart, Apart::Awaits { .. }));
     }
 
     pub fn note_caller(&mut self, group: u64, address: Option<String>) {
@@ -82,7 +82,7 @@ impl Heard {
 }
 
 pub(crate) fn encode(value: Option<impl Serialize>) -> Vec<u8> {
-    value.and_then(|it| serde_json::to_vec(&it).ok()).unwrap_or_default()
+    value.and_then(|value| serde_json::to_vec(&value).ok()).unwrap_or_default()
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(json: &[u8]) -> Option<T> {
@@ -96,20 +96,26 @@ pub(crate) fn greeting(member: &str, succession: &[u8], standing: &[u8]) -> Gree
 
 impl NodeContext {
     fn own_group(&self) -> Option<Succession> {
-        Some(self.state().succession()).filter(|it| it.group != ClusterId(0))
+        Some(self.state().succession()).filter(|succession| succession.group != ClusterId(0))
     }
 
     /// The newest group of this cluster that this node knows.
     pub fn succession(&self) -> Option<Succession> {
         let Identity { referral, rival, .. } = self.identity();
         let Some(own) = self.own_group() else { return Some(referral?.succession) };
-        Some(rival.map(|it| it.group).filter(|it| it.supersedes(&own)).unwrap_or(own))
+        Some(
+            rival
+                .map(|rival| rival.group)
+                .filter(|succession| succession.supersedes(&own))
+                .unwrap_or(own),
+        )
     }
 
     pub fn standing(&self) -> Standing {
         let state = self.state();
         let group = self.own_group();
-        let remembered = || self.memory.as_ref().map(|it| it.members.clone()).unwrap_or_default();
+        let remembered =
+            || self.memory.as_ref().map(|memory| memory.members.clone()).unwrap_or_default();
         Standing {
             members: if group.is_some() { state.addresses() } else { remembered() },
             group,
@@ -160,7 +166,7 @@ impl NodeContext {
     /// The next agent finds the rival in the store, and does not start Raft.
     async fn stop(&self, rival: Rival) {
         let identity = self.identity();
-        if identity.rival.as_ref().is_some_and(|it| it.group.group == rival.group.group) {
+        if identity.rival.as_ref().is_some_and(|known| known.group.group == rival.group.group) {
             return;
         }
         tracing::error!(other = %rival.member, "another Raft group of this cluster has accepted writes, too; this side stops");
@@ -193,10 +199,11 @@ impl NodeContext {
     pub fn recorded_node(&self) -> Option<NodeId> {
         let state = self.state();
         let me = NodeId(self.me);
-        let is_recorded = state.any_member(&self.options.member).is_some_and(|it| it.node_id == me);
-        let remembered = self.memory.as_ref().map(|it| it.node);
+        let is_recorded =
+            state.any_member(&self.options.member).is_some_and(|member| member.node_id == me);
+        let remembered = self.memory.as_ref().map(|memory| memory.node);
         // If the Raft directory is an older copy, its state does not know the machine's last node.
-        let later = remembered.filter(|it| is_recorded && !state.tombstones.contains(it));
+        let later = remembered.filter(|id| is_recorded && !state.tombstones.contains(id));
         let referred = || self.identity().referral?.previous;
         later.or(is_recorded.then_some(me)).or_else(referred).or(remembered)
     }

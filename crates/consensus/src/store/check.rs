@@ -54,8 +54,9 @@ impl Rejection {
         acknowledged: Option<impl Display>,
         found: Option<impl Display>,
     ) -> Self {
-        let acknowledged = acknowledged.map_or("missing".to_owned(), |it| it.to_string());
-        let found = found.map_or("missing".to_owned(), |it| it.to_string());
+        let acknowledged =
+            acknowledged.map_or("missing".to_owned(), |position| position.to_string());
+        let found = found.map_or("missing".to_owned(), |position| position.to_string());
         Self::TailMissing { what, acknowledged, found }
     }
 }

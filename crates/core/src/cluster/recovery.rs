@@ -92,7 +92,9 @@ pub enum Loss {
 impl Plan {
     /// Those on which the recovery relies.
     fn survivors(&self) -> impl Iterator<Item = &Survivor> {
-        self.survivors.iter().filter(|it| it.has_log || safety_rules().survivor_without_log)
+        self.survivors
+            .iter()
+            .filter(|survivor| survivor.has_log || safety_rules().survivor_without_log)
     }
 
     fn survives(&self, name: &MemberName) -> bool {
@@ -101,7 +103,12 @@ impl Plan {
 
     /// The members that do not answer.
     pub fn silent(&self, state: &ClusterState) -> BTreeSet<MemberName> {
-        state.all_members().map(|(name, _)| name).filter(|it| !self.survives(it)).cloned().collect()
+        state
+            .all_members()
+            .map(|(name, _)| name)
+            .filter(|name| !self.survives(name))
+            .cloned()
+            .collect()
     }
 
     /// The survivors whose data the election considers. From feature level 4 on, no tag or fence excludes one.
@@ -143,7 +150,8 @@ impl Plan {
 
     pub fn loss(&self, state: &ClusterState) -> Loss {
         let candidates = self.candidates(state);
-        let names: BTreeSet<MemberName> = candidates.iter().map(|it| it.member.clone()).collect();
+        let names: BTreeSet<MemberName> =
+            candidates.iter().map(|standby| standby.member.clone()).collect();
         let is_complete = match state.protection() {
             Protection::Quorum(sync) => {
                 sync.elections.voters.intersection(&candidates).count() >= sync.elections.votes
@@ -194,19 +202,19 @@ impl ClusterState {
 
     /// Whether the first election of a recovery is still to come, and needs the ballot of this member.
     pub fn is_recovery_candidate(&self, member: &MemberName) -> bool {
-        self.recovery.as_ref().is_some_and(|it| it.candidates.contains(member))
+        self.recovery.as_ref().is_some_and(|recovery| recovery.candidates.contains(member))
     }
 
     /// Like [`Self::is_recovery_candidate`], but also after an operator has ended the wait for the survivors.
     pub fn is_survivor_before_election(&self, member: &MemberName) -> bool {
         self.awaits_first_election()
-            && self.recovery.as_ref().is_some_and(|it| it.survivors.contains(member))
+            && self.recovery.as_ref().is_some_and(|recovery| recovery.survivors.contains(member))
     }
 
     /// Whether the cluster was recovered, and has had no leader since.
     pub fn awaits_first_election(&self) -> bool {
         self.recovery.is_some()
-            && self.leader.as_ref().is_some_and(|it| it.incarnation == Incarnation(0))
+            && self.leader.as_ref().is_some_and(|record| record.incarnation == Incarnation(0))
     }
 
     /// Whether the log knows this timeline, or the lost members may have begun it before a recovery.
@@ -217,7 +225,9 @@ impl ClusterState {
 
     /// The group whose data counts as this cluster's on `member`, whose identity file names the group `recorded`.
     pub fn group_of_data(&self, member: &MemberName, recorded: ClusterId) -> ClusterId {
-        let continues = |it: &Recovery| it.predecessor == recorded && it.survivors.contains(member);
+        let continues = |recovery: &Recovery| {
+            recovery.predecessor == recorded && recovery.survivors.contains(member)
+        };
         if self.recovery.as_ref().is_some_and(continues) { recorded } else { self.cluster_id }
     }
 
@@ -229,7 +239,8 @@ impl ClusterState {
         // The last lease may have been renewed once more than the survivors know.
         let last_lease = self.last_renewal.map_or(group.now, |at| at + self.settings.ttl());
         let mut state = self.successor(group, group.now.max(last_lease), knew_of_pause);
-        let survivors: BTreeSet<_> = plan.survivors().map(|it| it.name.clone()).collect();
+        let survivors: BTreeSet<_> =
+            plan.survivors().map(|survivor| survivor.name.clone()).collect();
         let candidates = plan.candidates(self).into_iter().map(|standby| standby.member);
         let last_used = (self.timelines.next_free().0 - 1).max(plan.archived_timeline.0);
         // The other side has skipped numbers, too, and has used those after them.
@@ -242,7 +253,9 @@ impl ClusterState {
                 (recovery.archived, recovery.last_skipped) = (plan.archived, Some(last_skipped));
             }
         }
-        state.continue_at_site_of(&plan.candidates(self).into_iter().map(|it| it.member).collect());
+        state.continue_at_site_of(
+            &plan.candidates(self).into_iter().map(|standby| standby.member).collect(),
+        );
         state.overruled.extend(plan.overrules.map(|other| (other, group.now)));
         let epoch = Epoch(self.epoch().0.saturating_add(EPOCHS_SKIPPED));
         if safety_rules().recovery_skips_timelines {
@@ -252,7 +265,7 @@ impl ClusterState {
         // The lost members may have completed the upgrade.
         let bundle = self.upgrades.attempt.as_ref().and_then(|attempt| attempt.bundle.as_ref());
         state.upgrades.retired.extend(bundle.map(|bundle| bundle.system_identifier));
-        for activity in self.activities().filter(|it| it.ends_without(&plan.lost)) {
+        for activity in self.activities().filter(|activity| activity.ends_without(&plan.lost)) {
             state.cancel(&activity, Entry { index: group.index() }, group.now);
         }
         let lost = plan.lost.iter().cloned().collect();
@@ -341,7 +354,8 @@ impl ClusterState {
     /// Called when a member has recorded its node. The time to live begins again, because until a moment ago, this member
     /// could have helped the old group to renew a lease.
     pub(crate) fn note_survivor(&mut self, name: &MemberName) {
-        let was_awaited = self.recovery.as_mut().is_some_and(|it| it.awaited.remove(name));
+        let was_awaited =
+            self.recovery.as_mut().is_some_and(|recovery| recovery.awaited.remove(name));
         if let Some(record) = self.leader.as_mut().filter(|_| was_awaited) {
             record.renewals += 1;
         }

@@ -263,7 +263,7 @@ mod tests {
                 ..Settings::default()
             };
             assert_eq!(
-                settings.failover_after().map(|it| it.as_millis()),
+                settings.failover_after().map(|delay| delay.as_millis()),
                 expected_ms,
                 "{settings:?}"
             );

@@ -91,7 +91,9 @@ impl SettingsHistory {
             let removed = SlotState::Removed { definition: slot.clone(), left_on: members.clone() };
             self.slots.insert(name.clone(), removed);
         }
-        for (name, slot) in new.slots.iter().filter(|(name, it)| old.slots.get(*name) != Some(it)) {
+        for (name, slot) in
+            new.slots.iter().filter(|(name, slot)| old.slots.get(*name) != Some(slot))
+        {
             match slot {
                 PermanentSlot::Physical => self.slots.remove(name),
                 PermanentSlot::Logical { .. } => {

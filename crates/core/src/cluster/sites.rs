@@ -25,7 +25,7 @@ pub struct Sites {
 
 /// The site that these tags name.
 pub fn named_by(tags: &BTreeMap<String, String>) -> &str {
-    tags.get(SITE).map(String::as_str).filter(|it| !it.is_empty()).unwrap_or(DEFAULT_SITE)
+    tags.get(SITE).map(String::as_str).filter(|site| !site.is_empty()).unwrap_or(DEFAULT_SITE)
 }
 
 impl Tags {
@@ -37,7 +37,7 @@ impl Tags {
 impl ClusterState {
     /// `None` if the cluster has no sites, or if the member is unknown.
     pub fn site_of(&self, member: &MemberName) -> Option<&str> {
-        self.sites.as_ref().and(self.any_member(member)).map(|it| it.tags.site())
+        self.sites.as_ref().and(self.any_member(member)).map(|member| member.tags.site())
     }
 
     /// Each site with its members, including witnesses; empty if the cluster has no sites.
@@ -120,7 +120,8 @@ impl ClusterState {
     /// without a switchover, and the active site could be left without a server. A change that ends the sites is permitted.
     pub fn must_keep_site(&self, member: &MemberName, tags: &Tags) -> bool {
         let known = self.members.get(member).filter(|_| self.tag_names_sites());
-        let Some(site) = known.map(|it| it.tags.site()).filter(|site| *site != tags.site()) else {
+        let Some(site) = known.map(|member| member.tags.site()).filter(|site| *site != tags.site())
+        else {
             return false;
         };
         let leads = self.leader.as_ref().is_some_and(|record| record.holder == *member)
@@ -197,9 +198,9 @@ impl ClusterState {
             return self.permit_site_of(&holder);
         }
         let before = self.sites.replace(Sites { active: site.clone(), next: None });
-        if let Some(site) =
-            site.filter(|site| before.and_then(|it| it.active).is_some_and(|it| it != *site))
-        {
+        if let Some(site) = site.filter(|site| {
+            before.and_then(|sites| sites.active).is_some_and(|active| active != *site)
+        }) {
             let at = self.events.back().map(|event| event.at).unwrap_or_default();
             self.record_event(index, at, &holder, EventDetail::SiteActive(site));
         }
@@ -219,13 +220,16 @@ impl ClusterState {
     /// Whether only its place keeps the member from being a synchronous standby: it is at another site than the leader, or in
     /// the same zone. It can still be the target of a switchover, which proves that it has all WAL.
     pub fn is_passed_over_for_commits(&self, member: &MemberName) -> bool {
-        self.members.get(member).is_some_and(|it| !it.tags.nosync)
+        self.members.get(member).is_some_and(|member| !member.tags.nosync)
             && (!self.is_at_leaders_site(member) || self.is_in_leaders_zone(member))
     }
 
     pub fn is_in_leaders_zone(&self, member: &MemberName) -> bool {
-        let zone =
-            self.members.get(member).and_then(|it| it.tags.zone()).filter(|it| !it.is_empty());
+        let zone = self
+            .members
+            .get(member)
+            .and_then(|member| member.tags.zone())
+            .filter(|zone| !zone.is_empty());
         zone.is_some()
             && zone == self.leader_tags().and_then(Tags::zone)
             && self.feature_level >= V0_4_0

@@ -96,7 +96,7 @@ impl ClusterState {
 
     /// Whether the members of this standby cluster get their WAL only from an archive.
     pub fn follows_archive(&self) -> bool {
-        self.settings.standby_cluster.as_ref().is_some_and(|it| it.hosts.is_empty())
+        self.settings.standby_cluster.as_ref().is_some_and(|source| source.hosts.is_empty())
     }
 
     /// The member that gets the WAL from the source; `None` unless this is a standby cluster.
@@ -114,6 +114,6 @@ impl ClusterState {
 
     /// The promotion that the standby leader has neither completed nor refused.
     pub fn pending_promotion(&self) -> Option<&Promotion> {
-        self.promotion.as_ref().filter(|it| it.refusal.is_none())
+        self.promotion.as_ref().filter(|promotion| promotion.refusal.is_none())
     }
 }

@@ -244,9 +244,11 @@ impl ClusterState {
 
     /// The previous leader, if the present epoch began with a switchover.
     pub fn switched_over_from(&self) -> Option<&MemberName> {
-        let change =
-            self.changes.back().filter(|it| it.kind == crate::cluster::ChangeKind::Switchover);
-        change.filter(|it| it.epoch == self.epoch())?.from.as_ref()
+        let change = self
+            .changes
+            .back()
+            .filter(|change| change.kind == crate::cluster::ChangeKind::Switchover);
+        change.filter(|change| change.epoch == self.epoch())?.from.as_ref()
     }
 
     pub(crate) fn record_event(

@@ -55,7 +55,13 @@ pub struct Founder {
 impl Succession {
     /// Whether this group replaces `other`: because an operator has chosen it, or else because it is the later one.
     pub fn supersedes(&self, other: &Self) -> bool {
-        let order = |it: &Self| (it.at, it.founders.last().map(|it| it.last_entry), it.group);
+        let order = |succession: &Self| {
+            (
+                succession.at,
+                succession.founders.last().map(|founder| founder.last_entry),
+                succession.group,
+            )
+        };
         match (self.overruled.get(&other.group), other.overruled.get(&self.group)) {
             (None, None) => self.first == other.first && order(self) > order(other),
             (own, theirs) => own > theirs,
@@ -126,17 +132,19 @@ impl ClusterState {
         let group = self.cluster_id;
         let recovery = self.recovery.as_ref();
         Succession {
-            first: recovery.map_or(group, |it| it.first),
-            at: recovery.map_or(WallTime(0), |it| it.at),
+            first: recovery.map_or(group, |recovery| recovery.first),
+            at: recovery.map_or(WallTime(0), |recovery| recovery.at),
             group,
-            founders: recovery.map(|it| it.founders.clone()).unwrap_or_default(),
+            founders: recovery.map(|recovery| recovery.founders.clone()).unwrap_or_default(),
             overruled: self.overruled.clone(),
             awaits_data: self.system_identifier().is_none(),
         }
     }
 
     pub fn addresses(&self) -> Addresses {
-        self.all_members().map(|(name, it)| (name.clone(), it.control_address.clone())).collect()
+        self.all_members()
+            .map(|(name, member)| (name.clone(), member.control_address.clone()))
+            .collect()
     }
 
     /// Whether another machine has taken the place of the one that was this node of `member`.
@@ -146,15 +154,17 @@ impl ClusterState {
 
     /// Whether this node of `member` was replaced or removed. A recovery retires all nodes, but dismisses none.
     fn has_dismissed(&self, member: &MemberName, node: NodeId) -> bool {
-        let is_recorded = self.any_member(member).is_some_and(|it| it.node_id == node);
+        let is_recorded = self.any_member(member).is_some_and(|member| member.node_id == node);
         self.tombstones.contains(&node) && !is_recorded && safety_rules().dismissed
     }
 
     /// What a node with this state does after a greeting; `None` if nothing follows from it.
     pub fn react(&self, own: Own<'_>, greeting: &Greeting) -> Option<Reaction> {
         let ours = self.succession();
-        let theirs = greeting.standing.group.as_ref().filter(|it| it.group != ours.group);
-        let successor = greeting.newest.iter().chain(theirs).find(|it| it.supersedes(&ours));
+        let theirs =
+            greeting.standing.group.as_ref().filter(|succession| succession.group != ours.group);
+        let successor =
+            greeting.newest.iter().chain(theirs).find(|succession| succession.supersedes(&ours));
         if let Some(successor) = successor {
             return Some(self.meet_successor(own, successor, greeting));
         }
@@ -176,13 +186,15 @@ impl ClusterState {
         let is_dismissed =
             self.has_dismissed_founder(theirs, greeting, has_outlived) && safety_rules().dismissed;
         let founder = theirs.founders.last();
-        let has_newer_log = founder
-            .is_some_and(|it| it.predecessor == self.cluster_id && it.last_entry < own.last_entry);
+        let has_newer_log = founder.is_some_and(|founder| {
+            founder.predecessor == self.cluster_id && founder.last_entry < own.last_entry
+        });
         if is_dismissed || has_outlived && theirs.awaits_data {
             Reaction::Reject { group: theirs.group, must_stop: has_outlived || theirs.awaits_data }
         } else if has_outlived {
             let is_theirs = greeting.standing.group.as_ref() == Some(theirs);
-            let member = founder.filter(|_| !is_theirs).map_or(&greeting.member, |it| &it.member);
+            let member =
+                founder.filter(|_| !is_theirs).map_or(&greeting.member, |founder| &founder.member);
             Reaction::Stop(rival(theirs, member, greeting))
         } else if theirs.awaits_data && has_newer_log && !self.is_witness(own.member) {
             Reaction::AdoptAgain(theirs.at)
@@ -193,8 +205,8 @@ impl ClusterState {
 
     /// Those since the last group that both have in common.
     fn other_founders<'a>(&'a self, theirs: &'a Succession) -> impl Iterator<Item = &'a Founder> {
-        let ours = self.recovery.as_ref().map_or(&[][..], |it| &it.founders);
-        theirs.founders.iter().filter(|it| !ours.contains(it))
+        let ours = self.recovery.as_ref().map_or(&[][..], |recovery| &recovery.founders);
+        theirs.founders.iter().filter(|founder| !ours.contains(founder))
     }
 
     /// Whether this group may have accepted writes after an operator had declared its end. Later recoveries of the other
@@ -204,9 +216,10 @@ impl ClusterState {
             return self.last_renewal > Some(*chosen_at + NOTICE);
         }
         let first = self.other_founders(theirs).next();
-        let has_no_deadline = self.held().is_some_and(|it| it.paused && it.holder == *own.member);
-        let was_overlooked = first.is_some_and(|it| !it.knew_of_pause);
-        self.last_renewal > Some(first.map_or(theirs.at, |it| it.at))
+        let has_no_deadline =
+            self.held().is_some_and(|record| record.paused && record.holder == *own.member);
+        let was_overlooked = first.is_some_and(|founder| !founder.knew_of_pause);
+        self.last_renewal > Some(first.map_or(theirs.at, |founder| founder.at))
             || has_no_deadline && was_overlooked
     }
 
@@ -221,16 +234,18 @@ impl ClusterState {
             let is_outdated = has_outlived && self.feature_level >= crate::level::V0_4_0;
             return is_outdated || self.membership.removed.contains(&greeting.member);
         }
-        self.other_founders(theirs).any(|it| self.has_dismissed(&it.member, it.node))
+        self.other_founders(theirs).any(|founder| self.has_dismissed(&founder.member, founder.node))
     }
 
     /// Whether this member has founded a new cluster in the place of one that still runs, and still counts on it. That
     /// happens if its machine has lost all files, and was out of reach at its next start.
     fn is_usurper(&self, own: Own<'_>, Greeting { member, standing, .. }: &Greeting) -> bool {
-        let address = self.any_member(own.member).map(|it| &it.control_address);
+        let address = self.any_member(own.member).map(|member| &member.control_address);
         let is_claimed = address.is_some() && standing.members.get(own.member) == address;
-        let is_unrelated =
-            standing.group.as_ref().is_some_and(|it| it.first != self.succession().first);
+        let is_unrelated = standing
+            .group
+            .as_ref()
+            .is_some_and(|succession| succession.first != self.succession().first);
         let runs = standing.last_renewal.is_some_and(|at| Some(at + NOTICE) > self.last_renewal);
         is_claimed
             && is_unrelated
@@ -241,7 +256,8 @@ impl ClusterState {
 }
 
 fn rival(group: &Succession, member: &MemberName, greeting: &Greeting) -> Rival {
-    let is_theirs = greeting.standing.group.as_ref().is_some_and(|it| it.group == group.group);
+    let is_theirs =
+        greeting.standing.group.as_ref().is_some_and(|succession| succession.group == group.group);
     let last_renewal = greeting.standing.last_renewal.filter(|_| is_theirs);
     Rival { group: group.clone(), member: member.clone(), last_renewal, has_dismissed_us: false }
 }

@@ -249,7 +249,7 @@ impl ClusterState {
         attempt: &Attempt,
         counts: impl Fn(&MemberName) -> bool,
     ) -> bool {
-        let leader = self.held().map(|it| &it.holder);
+        let leader = self.held().map(|record| &record.holder);
         let keeper = attempt.plan.keeper.as_ref();
         leader.into_iter().chain(keeper).all(|name| self.members.contains_key(name) && counts(name))
             && self

@@ -64,7 +64,7 @@ pub fn next_step(state: &ClusterState, nodes: &[Node], leader: NodeId) -> Option
 /// Whether the group has as many voters as it would have if all its nodes were ready to vote.
 pub fn is_complete(state: &ClusterState, nodes: &[Node], leader: NodeId) -> bool {
     let group = Group { state, nodes, leader };
-    let permitted: Vec<&Node> = nodes.iter().filter(|it| group.may_vote(&it.member)).collect();
+    let permitted: Vec<&Node> = nodes.iter().filter(|node| group.may_vote(&node.member)).collect();
     group.voters().count() >= group.size(&permitted)
 }
 
@@ -206,7 +206,7 @@ impl<'a> Group<'a> {
     /// Whether this many voters can be chosen so that no site has a majority of them.
     fn can_spread(&self, candidates: &[&Node], size: usize) -> bool {
         let at_site = |site| {
-            candidates.iter().filter(|it| self.state.site_of(&it.member) == Some(site)).count()
+            candidates.iter().filter(|node| self.state.site_of(&node.member) == Some(site)).count()
         };
         self.state
             .members_by_site()

@@ -14,8 +14,8 @@ impl ClusterState {
     /// The refusal of the first activity that does not permit the request.
     pub fn admit(&self, request: Request) -> Result<(), OperationError> {
         self.activities()
-            .find(|it| it.refuses(request))
-            .map_or(Ok(()), |it| Err(error(&it, request)))
+            .find(|activity| activity.refuses(request))
+            .map_or(Ok(()), |activity| Err(error(&activity, request)))
     }
 
     /// One check for each activity that refuses the request, or that the request would cancel. The preconditions in `listed`
@@ -32,8 +32,11 @@ impl ClusterState {
             Answer::Allow | Answer::Replace | Answer::Cancel => None,
         };
         let found: Vec<Check> = self.activities().filter_map(of_activity).collect();
-        let met = listed.iter().filter(|listed| found.iter().all(|it| it.precondition != **listed));
-        met.map(|it| check(*it, Found::Nothing, None)).chain(found.clone()).collect()
+        let met =
+            listed.iter().filter(|listed| found.iter().all(|check| check.precondition != **listed));
+        met.map(|precondition| check(*precondition, Found::Nothing, None))
+            .chain(found.clone())
+            .collect()
     }
 }
 

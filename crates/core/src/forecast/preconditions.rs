@@ -145,7 +145,7 @@ impl ClusterView<'_> {
         let winners =
             candidates.iter().filter(|possible| candidate.is_none_or(|name| name == *possible));
         let mut left_behind: Vec<Check> =
-            winners.clone().filter_map(|it| self.fitness(it)).collect();
+            winners.clone().filter_map(|name| self.fitness(name)).collect();
         left_behind.extend(self.losses(winners));
         if let Some(name) = candidate {
             checks.extend(self.failover_candidate(name, allow_data_loss));
@@ -167,8 +167,8 @@ impl ClusterView<'_> {
         });
         // Both lists ask the activities.
         let mut seen = Vec::new();
-        checks.retain(|it| {
-            let key = (it.precondition, it.unmet.is_some());
+        checks.retain(|check| {
+            let key = (check.precondition, check.unmet.is_some());
             let is_repeated = key.1 && seen.contains(&key);
             seen.push(key);
             !is_repeated

@@ -40,7 +40,7 @@ pub enum Takeover {
 
 impl ClusterState {
     pub fn prospect(&self) -> Prospect {
-        let leader = self.first_upstream().cloned().filter(|it| self.members.contains_key(it));
+        let leader = self.first_upstream().cloned().filter(|name| self.members.contains_key(name));
         let standbys: Vec<_> = self
             .members
             .keys()

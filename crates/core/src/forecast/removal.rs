@@ -31,7 +31,7 @@ impl ClusterView<'_> {
         }
         // This removal begins now, so the successor must be ready now.
         if let Some(successor) =
-            checks.iter_mut().find(|it| it.precondition == Precondition::HasCandidate)
+            checks.iter_mut().find(|check| check.precondition == Precondition::HasCandidate)
         {
             let (of_switchover, candidate) = self.switchover_checks(None, None);
             successor.found = Found::Members(candidate.into_iter().collect());
@@ -86,7 +86,8 @@ impl ClusterView<'_> {
             }
         }
         after.membership.leaving.extend(changes.removed.iter().cloned());
-        after.settings = changes.settings.as_ref().map_or(after.settings, |it| it.settings.clone());
+        after.settings =
+            changes.settings.as_ref().map_or(after.settings, |change| change.settings.clone());
         after
     }
 

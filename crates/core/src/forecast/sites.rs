@@ -25,7 +25,7 @@ impl<'a> ClusterView<'a> {
     pub fn passive_sites(&self) -> impl Iterator<Item = &'a str> + use<'a> {
         let state = self.state;
         let is_passive = move |site: &&str| {
-            state.active_site().is_some_and(|it| it != *site)
+            state.active_site().is_some_and(|active| active != *site)
                 && state.servers_at(site).next().is_some()
                 && !state.is_standby_cluster()
         };
@@ -75,7 +75,7 @@ impl<'a> ClusterView<'a> {
             let known = state
                 .members_by_site()
                 .into_keys()
-                .filter(|it| state.servers_at(it).next().is_some());
+                .filter(|site| state.servers_at(site).next().is_some());
             return Some(SiteRefusal::Unknown(known.map(str::to_owned).collect()));
         }
         candidate
@@ -104,9 +104,12 @@ impl<'a> ClusterView<'a> {
             .or(state.servers_at(site).next());
         let (mut checks, candidate) =
             self.switchover_checks(named_leader, named_candidate.or(best));
-        checks.retain(|it| it.precondition != Precondition::Candidate(Requirement::IsAtActiveSite));
+        checks.retain(|check| {
+            check.precondition != Precondition::Candidate(Requirement::IsAtActiveSite)
+        });
         let acknowledges = |name: &&MemberName| {
-            let streams = self.recent_status(name).is_some_and(|it| it.streaming_epoch.is_some());
+            let streams =
+                self.recent_status(name).is_some_and(|status| status.streaming_epoch.is_some());
             Some(*name) != candidate.as_ref() && streams && !state.members[*name].tags.nosync
         };
         let needed = state.settings.sync_policy().count;
@@ -149,7 +152,7 @@ impl<'a> ClusterView<'a> {
         let mut checks = self.failover_checks(candidate.as_ref(), allow_data_loss);
         let replaced =
             [Precondition::Candidate(Requirement::IsAtActiveSite), Precondition::PossibleLoss];
-        checks.retain(|it| !replaced.contains(&it.precondition));
+        checks.retain(|check| !replaced.contains(&check.precondition));
         // Only the ballots of the active site can prove that nothing is lost.
         let can_prove = state.protection() != Protection::None
             && state

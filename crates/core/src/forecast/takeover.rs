@@ -63,14 +63,18 @@ impl ClusterView<'_> {
             .collect();
         // The statuses are from different moments, and a candidate fetches what it lacks. All candidates therefore count as equal.
         let received = election.ballots.values().map(|ballot| ballot.position.lsn);
-        let end =
-            received.chain(self.state.acknowledged.map(|it| it.lsn)).max().unwrap_or_default();
+        let end = received
+            .chain(self.state.acknowledged.map(|position| position.lsn))
+            .max()
+            .unwrap_or_default();
         let ready = election.ballots.values_mut().filter(|ballot| ballot.ineligible.is_none());
         ready.for_each(|ballot| ballot.position.lsn = end);
         election.preferred = Some(standby.clone());
         let Count { winner, verdicts, .. } = count(self.state, &election);
-        let why =
-            verdicts.into_iter().find(|it| it.member == *standby).and_then(|it| it.ineligible);
+        let why = verdicts
+            .into_iter()
+            .find(|verdict| verdict.member == *standby)
+            .and_then(|verdict| verdict.ineligible);
         (winner.as_ref() != Ok(standby))
             .then(|| why.map_or(Obstacle::MayLackCommits, Obstacle::Ineligible))
     }

@@ -135,7 +135,7 @@ impl Member {
         let seen = state.held().map_or(0, |record| record.renewals);
         let new_terms = support
             .clone()
-            .filter(|it| state.support_terms() != Some(it) && safety_rules().enforce_first);
+            .filter(|terms| state.support_terms() != Some(terms) && safety_rules().enforce_first);
         self.offered = new_terms.as_ref().map(|_| (epoch, seen)).or(self.offered);
         let command = Command::from(Renew {
             epoch,

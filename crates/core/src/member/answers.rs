@@ -121,7 +121,8 @@ impl Member {
             Step::UseCopy { data_id, keep_old } => self.use_copy(id, data_id, keep_old, &found),
             Step::CastBallot { epoch, ineligible, non_electable } => {
                 let ballot = self.ballot(found, ineligible, non_electable);
-                self.fetch.disk_end_at_vote = self.postgres.cluster().and_then(|it| it.disk_end);
+                self.fetch.disk_end_at_vote =
+                    self.postgres.cluster().and_then(|data| data.disk_end);
                 let member = self.config.me.clone();
                 self.propose_now(Command::from(CastBallot { epoch, member, ballot, at }))
             }

@@ -35,9 +35,12 @@ impl Member {
             priority: tags.map(|tags| tags.failover_priority).unwrap_or_default(),
             unknown_origin: !self.has_known_origin(),
             restarted: !self.evidence.has_caught_up,
-            lacks_slot: self.server().is_some_and(|it| it.lacks_slot),
-            backlog: self.server().map_or(0, |it| {
-                backlog_steps(it.received.bytes_since(it.replayed), it.replay == Replay::Blocked)
+            lacks_slot: self.server().is_some_and(|server| server.lacks_slot),
+            backlog: self.server().map_or(0, |server| {
+                backlog_steps(
+                    server.received.bytes_since(server.replayed),
+                    server.replay == Replay::Blocked,
+                )
             }),
             written_to: (position != found.position).then_some(found.position.lsn),
             ..Ballot::default()

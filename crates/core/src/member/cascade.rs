@@ -28,9 +28,9 @@ pub fn may_have_copies(state: &ClusterState) -> bool {
     let history = &state.settings_history;
     let previous = history.versions.iter().rev().nth(1);
     state.settings.has_logical_slots()
-        || previous.is_some_and(|it| it.settings.has_logical_slots())
+        || previous.is_some_and(|version| version.settings.has_logical_slots())
         || history.slots.values().any(
-            |it| matches!(it, SlotState::Removed { definition, .. } if definition.is_logical()),
+            |slot| matches!(slot, SlotState::Removed { definition, .. } if definition.is_logical()),
         )
 }
 
@@ -57,11 +57,11 @@ pub(crate) fn relays<'a>(
     let is_plain = |tags: &Tags| tags.replicatefrom().is_none() && !tags.nostream();
     let needs_relay = !state.is_at_leaders_site(member)
         && !needs_direct_stream(state)
-        && state.members.get(member).is_some_and(|it| is_plain(&it.tags));
+        && state.members.get(member).is_some_and(|member| is_plain(&member.tags));
     let earlier = state.members.iter().take_while(move |(name, _)| needs_relay && *name < member);
     // A member with the tag nofailover has no slots for the others.
-    let able = earlier.filter(move |(name, it)| {
-        state.are_at_same_site(name, member) && is_plain(&it.tags) && !it.tags.nofailover
+    let able = earlier.filter(move |(name, other)| {
+        state.are_at_same_site(name, member) && is_plain(&other.tags) && !other.tags.nofailover
     });
     able.map(|(name, _)| name)
 }
@@ -98,13 +98,13 @@ pub fn wal_source<'a>(
     member: &MemberName,
     recent: impl Fn(&MemberName) -> Option<&'a PeerView>,
 ) -> WalSource {
-    if state.members.get(member).is_some_and(|it| it.tags.nostream()) {
+    if state.members.get(member).is_some_and(|member| member.tags.nostream()) {
         return WalSource::Archive;
     }
     let chain = upstreams(state, member);
     let is_usable = |name: &&MemberName| {
         let tags = &state.members[*name].tags;
-        !chain.contains(member) && recent(name).is_some_and(|it| is_up_to_date(state, tags, it))
+        !chain.contains(member) && recent(name).is_some_and(|peer| is_up_to_date(state, tags, peer))
     };
     let mut possible = chain.first().into_iter().chain(relays(state, member));
     possible.find(is_usable).cloned().map_or(WalSource::Leader, WalSource::Standby)

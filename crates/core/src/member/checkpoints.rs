@@ -54,7 +54,9 @@ impl Checkpoints {
 
     /// Called with the position that the candidate of the pending switchover has replayed.
     pub(super) fn candidate_replayed(&mut self, lsn: Lsn, now: BootInstant) {
-        let Some(round) = self.rounds.last_mut().filter(|it| it.took.is_none()) else { return };
+        let Some(round) = self.rounds.last_mut().filter(|round| round.took.is_none()) else {
+            return;
+        };
         if lsn > round.replayed.0 {
             round.replayed = (lsn, now);
         }

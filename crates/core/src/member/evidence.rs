@@ -42,7 +42,7 @@ impl Member {
         }
         let leader = self.peers.get(&record.holder).map(|report| &report.status);
         self.postgres.streaming_epoch() == record.epoch
-            && leader.is_some_and(|it| !it.in_recovery && it.position.lsn <= status.received)
+            && leader.is_some_and(|peer| !peer.in_recovery && peer.position.lsn <= status.received)
     }
 
     /// A standby can have flushed a part of a record, which its ballot does not include. Therefore, the leader notes
@@ -50,7 +50,9 @@ impl Member {
     fn note_acknowledged(&mut self) -> Option<()> {
         let sync = self.state.sync.record()?;
         let status = self.postgres.status().filter(|status| !status.in_recovery)?;
-        self.state.held().filter(|it| it.holder == self.config.me && it.epoch == sync.epoch)?;
+        self.state
+            .held()
+            .filter(|record| record.holder == self.config.me && record.epoch == sync.epoch)?;
         let commits = status.commit_quorum.as_ref()?;
         if !commits.is_meaningful() || !sync.elections.covers(commits) {
             return None;
@@ -78,11 +80,15 @@ impl Member {
 
     /// See `PeerFacts::candidacy`. Fences and tags are omitted, because the receiver may know newer ones.
     pub(super) fn candidacy(&self, local: &LocalView) -> Option<Epoch> {
-        let has_given_up = local.gives_up.as_ref().is_some_and(|(it, _)| *it == self.state.epoch());
+        let has_given_up =
+            local.gives_up.as_ref().is_some_and(|(epoch, _)| *epoch == self.state.epoch());
         let cannot_vote = self.stopping != Stopping::No
             || self.evidence.cannot_save
             || local.guard_hangs
-            || local.failed.as_ref().is_some_and(|it| matches!(it.job, Job::Start | Job::Promise))
+            || local
+                .failed
+                .as_ref()
+                .is_some_and(|failure| matches!(failure.job, Job::Start | Job::Promise))
             || local.pg == PgView::Hung
             || self.refuses_sessions()
             || matches!(&local.pg, PgView::Running(pg) if pg.stalled);

@@ -314,7 +314,8 @@ impl Member {
 
     /// Keeps the checkpoints that prepare a shutdown, and notes how far the candidate of a switchover has replayed them.
     fn observe_rounds(&mut self) {
-        let pending = self.state.switchover.as_ref().filter(|it| it.from == self.config.me);
+        let pending =
+            self.state.switchover.as_ref().filter(|switchover| switchover.from == self.config.me);
         if pending.is_none() && !self.postgres.restart && !self.must_stop() {
             self.postgres.checkpoints().rounds.clear();
         }
@@ -450,7 +451,7 @@ impl Member {
     }
 
     fn own_record<'a>(&self, state: &'a ClusterState) -> Option<&'a crate::cluster::Member> {
-        state.members.get(&self.config.me).filter(|it| it.node_id == self.config.node_id)
+        state.members.get(&self.config.me).filter(|member| member.node_id == self.config.node_id)
     }
 
     fn view<'a>(&self, state: &'a ClusterState) -> View<'a> {
@@ -477,13 +478,14 @@ impl Member {
                 is_stopped_side: self.config.is_stopped_side,
                 registered: own.is_some(),
                 registered_at: self.registered_at,
-                has_moved: own.is_some_and(|it| it.control_address != self.config.control_address),
+                has_moved: own
+                    .is_some_and(|member| member.control_address != self.config.control_address),
             },
             lease: self.lease.view(),
             support: self.support.clone(),
             has_offered_terms: state
                 .held()
-                .is_some_and(|it| self.offered == Some((it.epoch, it.renewals))),
+                .is_some_and(|record| self.offered == Some((record.epoch, record.renewals))),
             local: self.local(),
             peers: peers.collect(),
         }

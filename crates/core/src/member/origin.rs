@@ -71,7 +71,8 @@ impl Member {
     /// No job begins while the contents of the data directory are unknown.
     pub(super) fn use_restored_data(&mut self, keep_old: bool) {
         let is_idle = self.job().is_none() && self.postgres.pid().is_none();
-        let is_decided = self.state.backups.restoring.as_ref().is_some_and(|it| it.is_decided);
+        let is_decided =
+            self.state.backups.restoring.as_ref().is_some_and(|restoring| restoring.is_decided);
         if is_idle && is_decided && !self.runs(Purpose::Restore) {
             self.abort(Purpose::Inspection);
             self.postgres.data = DataView::Unknown;

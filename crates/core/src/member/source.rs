@@ -113,7 +113,7 @@ impl SourceView {
     pub(super) fn examined(&mut self, result: Result<SourceReport, Diagnostic>, now: BootInstant) {
         self.watched_until.take_if(|until| now.since(*until) > LONGEST_GAP);
         if let Ok(report) = &result {
-            if report.host_that(|it| *it != HostState::Silent).is_some() {
+            if report.host_that(|state| *state != HostState::Silent).is_some() {
                 self.watched_until = self.watched_until.and(Some(now));
             }
             let end = report.own.end;
@@ -154,8 +154,9 @@ impl SourceView {
         if report.hosts.is_empty() {
             return Some(StandbyRefusal::OnlyArchive);
         }
-        let runs = report.host_that(|it| !matches!(it, HostState::Stopped | HostState::Silent));
-        let silent = report.host_that(|it| *it == HostState::Silent);
+        let runs =
+            report.host_that(|state| !matches!(state, HostState::Stopped | HostState::Silent));
+        let silent = report.host_that(|state| *state == HostState::Silent);
         let may_run =
             runs.map(StandbyRefusal::SourceRuns).or(silent.map(StandbyRefusal::SourceIsSilent));
         let is_unclean = report.shutdown.is_none() && safety_rules().source_stopped_cleanly;
@@ -291,7 +292,7 @@ mod tests {
         ] {
             let risks = [Risk::Nothing, Risk::LostCommits, Risk::Anything];
             assert_eq!(
-                risks.map(|it| after(&[(50, state.clone())], it).is_ok()),
+                risks.map(|risk| after(&[(50, state.clone())], risk).is_ok()),
                 permitted,
                 "{state:?}"
             );

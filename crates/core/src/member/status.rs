@@ -51,7 +51,7 @@ impl Member {
         let on_disk =
             self.postgres.cluster().and_then(|data| Some((data.disk_end?, &data.history)));
         let on_disk = on_disk.map(|(end, history)| (end.timeline, history));
-        let present = on_disk.max(self.server().map(|it| (it.timeline, &it.history)));
+        let present = on_disk.max(self.server().map(|server| (server.timeline, &server.history)));
         let by_hand = |(timeline, history): (Timeline, &Vec<HistoryEntry>)| {
             self.was_promoted_by_hand(timeline, history).then_some(timeline)
         };
@@ -142,7 +142,8 @@ impl Member {
             commits_waited: self.waiting_commits().map(|(_, waited)| waited).unwrap_or_default(),
             history: match self.postgres.cluster().filter(|_| is_new) {
                 Some(data) => {
-                    newest_ancestors(server.map_or(&data.history, |it| &it.history)).to_vec()
+                    newest_ancestors(server.map_or(&data.history, |server| &server.history))
+                        .to_vec()
                 }
                 None => Vec::new(),
             },
@@ -152,7 +153,9 @@ impl Member {
                 candidacy: self.candidacy(&local),
                 offers_wal: self.has_wal_of_cluster(&local),
                 failed_fetches: self.fetch.failed.as_ref().map(|failed| failed.count),
-                replaces_ballot: self.own_ballot().is_some_and(|it| local.has_added_wal_since(it)),
+                replaces_ballot: self
+                    .own_ballot()
+                    .is_some_and(|ballot| local.has_added_wal_since(ballot)),
                 archive_answer: self.fetch.archive_answer,
                 restart: match local.activity() {
                     Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
@@ -227,7 +230,9 @@ impl Member {
         let is_target = state.switchover.as_ref().is_some_and(|pending| pending.to == *me);
         let reason = &self.decision.reason;
         let catches_up = state.barrier_pending()
-            && self.server().is_some_and(|it| it.in_recovery && it.replayed < it.received);
+            && self
+                .server()
+                .is_some_and(|server| server.in_recovery && server.replayed < server.received);
         is_target
             || self.postgres.may_have_lost_stream() && state.standby_leader() == Some(me)
             || catches_up
@@ -255,7 +260,7 @@ impl Member {
     /// Why this is not possible now.
     pub fn reinit_at_once(&mut self) -> Result<(), LocalRefusal> {
         let mut asked = self.tasks.values().filter_map(|task| task.asked.as_ref());
-        if !asked.any(|it| matches!(it, Request::Copy { .. } | Request::Rewind { .. })) {
+        if !asked.any(|request| matches!(request, Request::Copy { .. } | Request::Rewind { .. })) {
             return self.reinit();
         }
         self.request_copy().inspect(|()| self.begin_job(&Action::Kill))

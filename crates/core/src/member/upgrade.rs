@@ -166,7 +166,9 @@ impl Member {
     /// A standby that is behind would stream from the new leader without an error, and lack commits (rule U1).
     fn check_checkpoint(&self, id: u64, answer: &Answer) -> Result<(), Diagnostic> {
         let attempt = self.state.upgrades.attempt.as_ref().filter(|attempt| attempt.id == id);
-        let Some(wanted) = attempt.and_then(|it| it.bundle.as_ref()).map(|it| it.checkpoint) else {
+        let Some(wanted) =
+            attempt.and_then(|attempt| attempt.bundle.as_ref()).map(|bundle| bundle.checkpoint)
+        else {
             return Err(Diagnostic("the upgrade has ended".to_owned()));
         };
         match answer {

@@ -162,7 +162,7 @@ pub struct LocalView {
 impl LocalView {
     /// Whether several starts in a row have failed.
     pub fn cannot_start(&self) -> bool {
-        self.failed.as_ref().is_some_and(|it| it.job == Job::Start && it.count >= 3)
+        self.failed.as_ref().is_some_and(|failure| failure.job == Job::Start && failure.count >= 3)
     }
 
     /// After the promise, only a fetch adds WAL. Its donor may be gone by now, or an earlier agent may have made it.

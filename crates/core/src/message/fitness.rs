@@ -44,10 +44,13 @@ fn change(difference: &SettingDifference) -> String {
 impl SettingDifferences {
     /// How the standby gets the leader's values.
     pub fn remedy(&self) -> String {
-        let (files, parameters): (Vec<_>, Vec<_>) =
-            self.first.iter().partition(|it| ACCESS_FILES.contains(&it.name.as_str()));
+        let (files, parameters): (Vec<_>, Vec<_>) = self
+            .first
+            .iter()
+            .partition(|difference| ACCESS_FILES.contains(&difference.name.as_str()));
         let mut steps = Vec::new();
-        let options: Vec<String> = parameters.iter().filter_map(|it| option(it)).collect();
+        let options: Vec<String> =
+            parameters.iter().filter_map(|difference| option(difference)).collect();
         if !options.is_empty() {
             steps.push(format!("run `howdah edit-config {}`", options.join(" ")));
         }
@@ -66,11 +69,11 @@ impl SettingDifferences {
         let standby = &self.standby;
         let from = |source: SettingSource| {
             let stays = matches!(source, SettingSource::MemberFile | SettingSource::AlterSystem);
-            let all = parameters.iter().filter(move |it| {
-                it.of_standby.as_ref().is_some_and(|value| value.source == source)
-                    && (stays || it.of_leader.is_none())
+            let all = parameters.iter().filter(move |difference| {
+                difference.of_standby.as_ref().is_some_and(|value| value.source == source)
+                    && (stays || difference.of_leader.is_none())
             });
-            Some(all.map(|it| it.name.as_str()).collect::<Vec<_>>())
+            Some(all.map(|difference| difference.name.as_str()).collect::<Vec<_>>())
                 .filter(|names| !names.is_empty())
         };
         let reset = from(SettingSource::AlterSystem).map(|names| {

@@ -110,7 +110,7 @@ pub(crate) fn headline(view: &ClusterView<'_>) -> (String, Option<String>) {
         0 => "less than 1 s".to_owned(),
         ms => duration(Duration::from_millis(ms)),
     };
-    let is_delayed = view.state.members.get(leader).is_some_and(|it| it.tags.is_delayed());
+    let is_delayed = view.state.members.get(leader).is_some_and(|member| member.tags.is_delayed());
     let delay = is_delayed
         .then(|| "Its replay is delayed on purpose, by recovery_min_apply_delay.".to_owned());
     (format!("Read-only: {leader} follows {source}, {lag} behind"), delay)

@@ -52,7 +52,7 @@ impl Changes {
             Stage::Join => {
                 let is_ready = |name: &&MemberName| {
                     view.recent_status(name)
-                        .is_some_and(|it| it.readiness == Some(Readiness::Ready))
+                        .is_some_and(|status| status.readiness == Some(Readiness::Ready))
                 };
                 self.added
                     .iter()
@@ -72,12 +72,14 @@ impl Changes {
             Stage::Restart => {
                 Sequence::for_pending_restarts(view).map(Box::new).map_or(Work::Done, Work::Restart)
             }
-            Stage::Restarting(id) => match view.state.sequence.as_ref().filter(|it| it.id == *id) {
-                Some(sequence) if sequence.position().is_some() => Work::Wait,
-                ended => {
-                    ended.and_then(Sequence::failure).cloned().map_or(Work::Done, Work::Blocked)
+            Stage::Restarting(id) => {
+                match view.state.sequence.as_ref().filter(|sequence| sequence.id == *id) {
+                    Some(sequence) if sequence.position().is_some() => Work::Wait,
+                    ended => {
+                        ended.and_then(Sequence::failure).cloned().map_or(Work::Done, Work::Blocked)
+                    }
                 }
-            },
+            }
             Stage::Settings | Stage::Ended(_) => Work::Done,
         }
     }

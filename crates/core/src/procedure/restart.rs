@@ -15,7 +15,7 @@ impl RestartOrder {
     /// The start time of the member's server, if any later one has the new parameters. This does not apply to a lower limit,
     /// which a standby gets only if it restarts after the leader.
     pub fn outdated_server(&self, members: &[MemberReport], name: &MemberName) -> Option<WallTime> {
-        members.iter().find(|it| it.name == *name && self.lowered.is_none())?.started_at
+        members.iter().find(|member| member.name == *name && self.lowered.is_none())?.started_at
     }
 
     /// The steps that restart PostgreSQL in this order. `restart` returns the task for one member.
@@ -39,7 +39,7 @@ impl RestartOrder {
                 is_rolling.then_some(Task::CatchUp),
             ];
             steps.extend(tasks.into_iter().flatten().map(|task| Step::new(member, task)));
-            follows_leader |= members.iter().any(|it| it.name == *member && it.leads());
+            follows_leader |= members.iter().any(|report| report.name == *member && report.leads());
         }
         steps
     }
@@ -79,10 +79,12 @@ impl MemberStatus {
         if is_new && self.running && self.admits_clients {
             // The next member would refuse the same parameters.
             let refusal =
-                self.problems.iter().filter_map(Reported::known).find_map(|it| match it {
-                    Problem::EarlierParameters { cause, .. } => Some(cause.clone()),
-                    _ => None,
-                });
+                self.problems.iter().filter_map(Reported::known).find_map(
+                    |problem| match problem {
+                        Problem::EarlierParameters { cause, .. } => Some(cause.clone()),
+                        _ => None,
+                    },
+                );
             return Some(match refusal {
                 Some(cause) => Err(OperationError::JobFailed { member, job: Job::Start, cause }),
                 None => Ok(Success::Restarted { member }),

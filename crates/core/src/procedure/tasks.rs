@@ -184,7 +184,7 @@ impl Turn<'_> {
     fn only_unfit_successors(&self, leader: &MemberName) -> Option<OperationError> {
         let state = self.view.state;
         let refusal = |name: &MemberName| {
-            let reason = match state.unfitness(name).filter(|it| it.prevents_switchover())? {
+            let reason = match state.unfitness(name).filter(|unfit| unfit.prevents_switchover())? {
                 Unfit::MissingExtension => Ineligible::LacksExtension,
                 Unfit::OtherCollation => Ineligible::OtherCollation,
                 other => Ineligible::Unfit(other),

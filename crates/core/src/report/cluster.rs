@@ -108,7 +108,8 @@ impl ClusterReport {
 
     /// What commits lose while this standby is stopped; `None` if another one streams.
     pub fn without_standby(&self, name: &str) -> Option<String> {
-        let mut streaming = self.members.iter().filter(|it| it.state == MemberState::Streaming);
+        let mut streaming =
+            self.members.iter().filter(|member| member.state == MemberState::Streaming);
         let is_last = streaming.next()?.name.0 == name && streaming.next().is_none();
         is_last.then(|| crate::message::without_last_standby(name, self.synchrony.is_some()))
     }
@@ -128,7 +129,7 @@ impl ClusterReport {
     pub(super) fn is_at_leaders_site(&self, member: &MemberReport) -> bool {
         self.members
             .iter()
-            .find(|it| it.leads())
+            .find(|member| member.leads())
             .is_none_or(|leader| self.site_of(&leader.tags) == self.site_of(&member.tags))
     }
 

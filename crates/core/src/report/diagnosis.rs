@@ -41,7 +41,7 @@ impl ProblemReport {
         let name = member.map(|member| member.name.clone());
         let Description { code, severity, mut what, mut remedy } =
             describe(problem, name.as_ref().map_or("MEMBER", MemberName::as_str));
-        if member.is_some_and(|it| it.role == MemberRole::StandbyLeader) {
+        if member.is_some_and(|member| member.role == MemberRole::StandbyLeader) {
             crate::message::for_standby_leader(&code, &mut what, &mut remedy);
         }
         let severity = match member {
@@ -220,8 +220,10 @@ impl ClusterReport {
 
     /// The problem of a standby that is behind, unless that is intended, or another problem gives the reason.
     fn delay_problem(&self, member: &MemberReport) -> Option<Problem> {
-        let leader =
-            self.members.iter().find(|it| it.leads() && it.state != MemberState::Unreachable)?;
+        let leader = self
+            .members
+            .iter()
+            .find(|member| member.leads() && member.state != MemberState::Unreachable)?;
         let delay = *leader.facts.delays.as_ref()?.get(&member.name)?;
         let is_explained = member.problems.iter().any(|problem| {
             matches!(
@@ -321,7 +323,7 @@ mod tests {
                 member.tags.insert(NODE.to_owned(), nodes[nth].to_owned());
                 member.tags.insert(ZONE.to_owned(), zones[nth].to_owned());
             }
-            let found: String = report.diagnose().into_iter().map(|it| it.what).collect();
+            let found: String = report.diagnose().into_iter().map(|finding| finding.what).collect();
             assert_eq!(found.trim_start_matches("the cluster would stop "), expected);
             report.problems = report.diagnose();
             assert_eq!(report.problems_without_advice().count(), 0);

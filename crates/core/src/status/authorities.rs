@@ -68,7 +68,7 @@ mod tests {
             (&new, &[&new, &old], false),
             (&new, &[], false),
         ] {
-            let obstacles = own.obstacles(others.iter().map(|it| (&name, *it)));
+            let obstacles = own.obstacles(others.iter().map(|settings| (&name, *settings)));
             assert_eq!(!obstacles.is_empty(), waits, "{own:?} {others:?}");
         }
     }

@@ -135,9 +135,10 @@ impl ClientHistory {
     /// The commits per second, the sessions, and those that wait; oldest first. A step without a sample is `None`.
     pub fn series(&self) -> [Vec<Option<u32>>; 3] {
         let values: [fn(&Step) -> u32; 3] =
-            [|it| it.commits / it.samples, |it| it.sessions, |it| it.waiting];
-        values
-            .map(|value| self.steps.iter().map(|it| (it.samples > 0).then(|| value(it))).collect())
+            [|it| it.commits / it.samples, |step| step.sessions, |step| step.waiting];
+        values.map(|value| {
+            self.steps.iter().map(|step| (step.samples > 0).then(|| value(step))).collect()
+        })
     }
 }
 
@@ -168,7 +169,8 @@ mod tests {
             let blockers = vec![Blocker { waited_s, waiters: waiting, ..Blocker::default() }];
             let problem = Clients { waiting, busy, blockers, ..Clients::default() }.problem();
             assert_eq!(
-                problem.map(|it| matches!(it, Problem::LockWaits { stops_most: true, .. })),
+                problem
+                    .map(|problem| matches!(problem, Problem::LockWaits { stops_most: true, .. })),
                 expected
             );
         }

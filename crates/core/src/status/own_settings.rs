@@ -112,7 +112,7 @@ impl ClusterView<'_> {
         let difference = |name: &String| {
             let of_leader = of_leader.get(name);
             let of_standby = of_standby.get(name);
-            let differs = of_leader.map(|it| it.checksum) != of_standby.map(|it| it.checksum);
+            let differs = of_leader.map(|own| own.checksum) != of_standby.map(|own| own.checksum);
             (differs && !is_pending(name) && !refused.contains(&name.as_str())).then(|| {
                 SettingDifference {
                     name: name.clone(),
@@ -124,10 +124,10 @@ impl ClusterView<'_> {
         let names: BTreeSet<&String> = of_leader.keys().chain(of_standby.keys()).collect();
         let mut first: Vec<SettingDifference> = names.into_iter().filter_map(difference).collect();
         let ends_archive = before.archives && !after.archives;
-        let harms = |it: &SettingDifference| {
-            it.changes_results() || ends_archive && it.name.starts_with("archive_")
+        let harms = |difference: &SettingDifference| {
+            difference.changes_results() || ends_archive && difference.name.starts_with("archive_")
         };
-        first.sort_by_key(|it| !harms(it));
+        first.sort_by_key(|difference| !harms(difference));
         let is_harmful = harms(first.first()?);
         let others = first.len().saturating_sub(MAX_LISTED);
         first.truncate(MAX_LISTED);

@@ -88,7 +88,7 @@ impl DelayWatch {
         }
         let mut delays = BTreeMap::new();
         for name in view.state.members.keys() {
-            let Some(status) = view.recent_status(name).filter(|it| it.is_standby()) else {
+            let Some(status) = view.recent_status(name).filter(|status| status.is_standby()) else {
                 continue;
             };
             let seen = view.now - view.status_of(name).map_or(Duration::ZERO, |(_, age)| age);
@@ -100,8 +100,10 @@ impl DelayWatch {
             // The standby's own position is out of date if its agent gets no session.
             let standby = status.peer_view(Duration::ZERO).standby(name);
             let sender = view.own.wal_senders.iter().find(|sender| sender.serves(&standby));
-            let received =
-                status.position.lsn.max(sender.and_then(|it| it.flushed).unwrap_or_default());
+            let received = status
+                .position
+                .lsn
+                .max(sender.and_then(|sender| sender.flushed).unwrap_or_default());
             let unmoved = known.remove(name).filter(|(position, _)| *position == received);
             let (_, moved) =
                 *self.0.entry(name.clone()).or_insert(unmoved.unwrap_or((received, seen)));
@@ -122,7 +124,7 @@ fn replayed(received: Lsn, replayed: Option<Lsn>) -> Lsn {
     let awaits_rest = |replayed: &Lsn| {
         received.0.is_multiple_of(PAGE_BYTES) && received.bytes_since(*replayed) < RECORD_BYTES
     };
-    replayed.filter(|it| !awaits_rest(it)).unwrap_or(received)
+    replayed.filter(|lsn| !awaits_rest(lsn)).unwrap_or(received)
 }
 
 impl ClusterView<'_> {
@@ -171,7 +173,7 @@ mod tests {
         for (at, end) in [(1, 10), (500, 10), (600, 20)] {
             clock.observe(second(at), Lsn(end));
         }
-        assert_eq!([10, 20].map(|it| clock.age(Lsn(it), second(603)).as_secs()), [3, 0]);
+        assert_eq!([10, 20].map(|lsn| clock.age(Lsn(lsn), second(603)).as_secs()), [3, 0]);
         clock.observe(second(700), Lsn(15));
         assert_eq!(clock.age(Lsn(0), second(701)).as_secs(), 1);
     }

@@ -109,7 +109,8 @@ fn is_reached(view: &ClusterView<'_>) -> bool {
         status.receives.as_ref().is_none_or(|all| all.get(view.me) == Some(&view.own.incarnation))
     };
     let reaches = |name: &MemberName| {
-        name == view.me || view.recent_status(name).is_some_and(|it| it.is_known() && receives(it))
+        name == view.me
+            || view.recent_status(name).is_some_and(|status| status.is_known() && receives(status))
     };
     let voters = &view.raft.voters;
     let reaching = voters.iter().filter(|node| reaches(&node.member.as_str().into())).count();
@@ -174,7 +175,8 @@ mod tests {
 
         fn at_second(&mut self, second: u64) -> Readiness {
             let (me, now) = (MemberName::from("n1"), BootInstant(second * 1_000_000_000));
-            let receives = self.received_by_leader.map(|it| [(me.clone(), Incarnation(it))].into());
+            let receives =
+                self.received_by_leader.map(|number| [(me.clone(), Incarnation(number))].into());
             let status = Arc::new(MemberStatus {
                 state: MemberState::Running,
                 receives,
@@ -194,13 +196,19 @@ mod tests {
             standby.at_second(1)
         };
         assert_eq!(after(|_| ()), Readiness::Ready);
-        assert_eq!(after(|it| it.received_by_leader = None), Readiness::Ready);
-        assert_eq!(after(|it| it.received_by_leader = Some(6)), Readiness::NotReached);
-        assert_eq!(after(|it| it.raft.quorum = false), Readiness::NoMajority);
-        assert_eq!(after(|it| it.raft.learners.push(it.raft.voters.remove(0))), Readiness::Joining);
-        assert_eq!(after(|it| it.own.admits_clients = false), Readiness::NotServing);
-        assert_eq!(after(|it| it.own.streaming_epoch = Some(Epoch(2))), Readiness::NotStreaming);
-        assert_eq!(after(|it| it.own.stopping = true), Readiness::Stopping);
+        assert_eq!(after(|member| member.received_by_leader = None), Readiness::Ready);
+        assert_eq!(after(|member| member.received_by_leader = Some(6)), Readiness::NotReached);
+        assert_eq!(after(|member| member.raft.quorum = false), Readiness::NoMajority);
+        assert_eq!(
+            after(|member| member.raft.learners.push(member.raft.voters.remove(0))),
+            Readiness::Joining
+        );
+        assert_eq!(after(|member| member.own.admits_clients = false), Readiness::NotServing);
+        assert_eq!(
+            after(|member| member.own.streaming_epoch = Some(Epoch(2))),
+            Readiness::NotStreaming
+        );
+        assert_eq!(after(|member| member.own.stopping = true), Readiness::Stopping);
     }
 
     #[test]

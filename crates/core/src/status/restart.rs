@@ -86,7 +86,7 @@ impl RestartOrder {
     pub fn of(members: &[&MemberReport]) -> Self {
         let (leader, standbys): (Vec<&MemberReport>, Vec<&MemberReport>) =
             members.iter().partition(|member| member.leads());
-        let changed = |direction| leader.iter().find_map(|it| changed_limit(it, direction));
+        let changed = |direction| leader.iter().find_map(|member| changed_limit(member, direction));
         let lowered = changed(Ordering::Less);
         let raised = changed(Ordering::Greater);
         let before = if lowered.is_none() || raised.is_some() { &standbys[..] } else { &[] };

@@ -45,17 +45,17 @@ impl Beats {
 impl Guard {
     pub(super) fn configure_beats(&mut self, network: Network) -> Result<(), Refusal> {
         let before = self.beats.network.take();
-        if before.as_ref().is_some_and(|it| it.group != network.group) {
+        if before.as_ref().is_some_and(|before| before.group != network.group) {
             self.support.join_other_group();
         }
-        self.beats.socket.take_if(|_| before.is_some_and(|it| it.listen != network.listen));
+        self.beats.socket.take_if(|_| before.is_some_and(|before| before.listen != network.listen));
         let listen = network.listen;
         let is_wanted = network.is_wanted;
         self.support.configure(is_wanted, network.pace, network.peers.keys().cloned().collect());
         self.beats.network = Some(network);
         if is_wanted && self.beats.socket.is_none() {
-            let socket =
-                UdpSocket::bind(listen).and_then(|it| it.set_nonblocking(true).map(|()| it));
+            let socket = UdpSocket::bind(listen)
+                .and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
             let what = format!("listen on {listen} with UDP");
             self.beats.socket =
                 Some(socket.map_err(|why| Refusal::System { what, error: why.to_string() })?);
@@ -100,7 +100,8 @@ impl Guard {
             }
         }
         for (name, beat) in self.support.tick(self.lease.armed(), boot_now()) {
-            if let Some((node, to)) = self.beats.network.as_ref().and_then(|it| it.peers.get(&name))
+            if let Some((node, to)) =
+                self.beats.network.as_ref().and_then(|network| network.peers.get(&name))
             {
                 self.beats.send(&Datagram { beat, node: *node, answered_by: None }, *to);
             }
@@ -119,7 +120,7 @@ impl Guard {
     pub(super) fn check_support(&mut self) {
         let primary =
             self.postmaster.as_ref().filter(|_| self.killing.is_none() && self.enforces_deadline);
-        let epoch = primary.and_then(|it| it.authority);
+        let epoch = primary.and_then(|postmaster| postmaster.authority);
         let change = self.support.update_suspension(epoch, boot_now());
         if change == Some(true) {
             self.halt_server();
@@ -129,7 +130,7 @@ impl Guard {
             log!("too few supporters answer, so PostgreSQL is suspended");
         }
         // The watchdog is set during all the time in which PostgreSQL can run.
-        let end = epoch.and_then(|it| self.support.ends_at(it));
+        let end = epoch.and_then(|epoch| self.support.ends_at(epoch));
         self.watchdog.set(end.filter(|_| !self.support.is_suspended()), boot_now());
         if change == Some(false) {
             self.signal_all(Signal::SIGCONT);
@@ -153,7 +154,7 @@ impl Guard {
     /// Scans until no new process appears, because one can fork before its signal arrives.
     pub(super) fn signal_all(&mut self, signal: Signal) {
         let mut reached = BTreeSet::new();
-        let mut new = Vec::from_iter(self.postmaster.as_ref().map(|it| it.pid));
+        let mut new = Vec::from_iter(self.postmaster.as_ref().map(|postmaster| postmaster.pid));
         loop {
             for pid in new.iter().filter(|pid| reached.insert(**pid)) {
                 send(*pid, signal);

@@ -15,7 +15,7 @@ impl Guard {
     ///
     /// This also precedes SIGKILL, because the exits of the first processes would use up the CPU time of the guard.
     pub(super) fn halt_server(&self) {
-        let Some(pid) = self.postmaster.as_ref().map(|it| it.pid) else { return };
+        let Some(pid) = self.postmaster.as_ref().map(|postmaster| postmaster.pid) else { return };
         self.set_frozen(true);
         send(pid, Signal::SIGSTOP);
         procfs::children(pid).into_iter().for_each(|child| send(child, Signal::SIGSTOP));
@@ -27,7 +27,7 @@ impl Guard {
     }
 
     fn set_frozen(&self, is_frozen: bool) {
-        if let Some(Err(error)) = self.cgroup.as_ref().map(|it| it.set_frozen(is_frozen)) {
+        if let Some(Err(error)) = self.cgroup.as_ref().map(|cgroup| cgroup.set_frozen(is_frozen)) {
             log!("cannot use cgroup.freeze: {error}");
         }
     }

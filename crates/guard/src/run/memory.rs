@@ -64,7 +64,7 @@ impl OwnMemory {
             pages: File::open("/proc/self/pagemap")?,
             page_size: page_size.unwrap_or(4096),
             droppable: droppable.into_iter().map(|(_, addresses)| addresses).collect(),
-            unlocked: others.into_iter().filter(|_| !is_locked).map(|(_, it)| it).collect(),
+            unlocked: others.into_iter().filter(|_| !is_locked).map(|(_, range)| range).collect(),
         })
     }
 
@@ -72,7 +72,9 @@ impl OwnMemory {
     /// them, which need up to 10 MB.
     pub fn keep_used_pages(&self) -> io::Result<()> {
         let droppable = self.droppable.iter().map(|addresses| (addresses, false));
-        for (addresses, can_lock) in droppable.chain(self.unlocked.iter().map(|it| (it, true))) {
+        for (addresses, can_lock) in
+            droppable.chain(self.unlocked.iter().map(|range| (range, true)))
+        {
             for page in self.used_pages_of_file(addresses)? {
                 if !(can_lock && lock_pages(&(page..page + self.page_size))) {
                     // Writing makes the kernel copy the page. Its contents remain the same.

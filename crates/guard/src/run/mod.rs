@@ -299,7 +299,7 @@ impl Guard {
             self.agent.due(self.options.agent_timeout),
             self.shutdown.due(),
             self.support.wake_at(self.lease.armed(), now),
-            self.killing.as_ref().map(|it| it.due(now)),
+            self.killing.as_ref().map(|killing| killing.due(now)),
         ];
         for due in dues.into_iter().flatten() {
             limit = limit.min(due.since(now));
@@ -317,7 +317,9 @@ impl Guard {
         if let Some(fd) = self.address.process.as_ref().and_then(VipProcess::as_fd) {
             fds.push(PollFd::new(fd, PollFlags::POLLIN));
         }
-        fds.extend(self.beats.socket.iter().map(|it| PollFd::new(it.as_fd(), PollFlags::POLLIN)));
+        fds.extend(
+            self.beats.socket.iter().map(|socket| PollFd::new(socket.as_fd(), PollFlags::POLLIN)),
+        );
         // If poll is interrupted or fails, the next turn checks everything.
         let _ = poll(&mut fds, PollTimeout::from(millis));
         if fds[1].revents().is_some_and(|events| !events.is_empty()) {

@@ -237,7 +237,8 @@ impl Guard {
             return Err(bad);
         }
         // A scan for each of a thousand sessions would take seconds.
-        let is_child = || crate::procfs::process(pid).is_some_and(|it| it.ppid == postmaster);
+        let is_child =
+            || crate::procfs::process(pid).is_some_and(|process| process.ppid == postmaster);
         if pid != postmaster && !is_child() {
             let scan = self.scan().map_err(|error| system_error("list processes", error))?;
             if pid <= 0 || !scan.descendants(postmaster).contains(&pid) {
@@ -253,7 +254,8 @@ impl Guard {
 
     /// Like [`Self::authority`], but the running primary of this epoch needs no deadline in maintenance mode.
     pub(super) fn authority_of_primary(&self, epoch: Epoch) -> Result<(), Refusal> {
-        let runs = self.postmaster.as_ref().is_some_and(|it| it.authority == Some(epoch));
+        let runs =
+            self.postmaster.as_ref().is_some_and(|postmaster| postmaster.authority == Some(epoch));
         match self.authority(epoch) {
             Err(Refusal::NotArmed) if runs => Ok(()),
             permitted => permitted,

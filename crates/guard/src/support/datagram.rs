@@ -49,7 +49,8 @@ pub struct Datagram {
 impl Datagram {
     pub fn encode(&self, key: &Key) -> Vec<u8> {
         let Beat { epoch, renewals, sent, promise } = self.beat;
-        let (kind, incarnation) = self.answered_by.map_or((BEAT, 0), |it| (ANSWER, it.0));
+        let (kind, incarnation) =
+            self.answered_by.map_or((BEAT, 0), |incarnation| (ANSWER, incarnation.0));
         let promise_ns = (BootInstant(0) + promise).0;
         let fields: [u64; FIELDS] =
             [kind, epoch.0, renewals, sent.0, promise_ns, self.node.0, incarnation];

@@ -103,7 +103,7 @@ impl Support {
     }
 
     fn beats_under(&self, armed: Option<Armed>) -> Option<Armed> {
-        armed.filter(|it| self.is_wanted || self.backing.terms(it.epoch).is_some())
+        armed.filter(|armed| self.is_wanted || self.backing.terms(armed.epoch).is_some())
     }
 
     /// Does what is due, after all datagrams were read. Returns the beats to send.
@@ -123,7 +123,8 @@ impl Support {
 
     /// When [`Self::tick`] or [`Self::update_suspension`] is due.
     pub fn wake_at(&self, armed: Option<Armed>, now: BootInstant) -> Option<BootInstant> {
-        let end = armed.and_then(|it| self.backing.ends_at(it.epoch)).filter(|end| *end > now);
+        let end =
+            armed.and_then(|armed| self.backing.ends_at(armed.epoch)).filter(|end| *end > now);
         let beat = self.beats_under(armed).map(|_| self.rounds.wake_at(now));
         [end, beat, self.listener.wake_at()].into_iter().flatten().min()
     }
@@ -171,11 +172,11 @@ impl Support {
     }
 
     pub fn report(&self, armed: Option<Armed>, now: BootInstant) -> SupportReport {
-        let terms = armed.and_then(|it| self.backing.terms(it.epoch));
+        let terms = armed.and_then(|armed| self.backing.terms(armed.epoch));
         SupportReport {
             answering: self.rounds.answering(),
             steady: self.rounds.steady(now),
-            is_late: terms.is_some_and(|it| self.is_suspended || self.rounds.is_late(it)),
+            is_late: terms.is_some_and(|terms| self.is_suspended || self.rounds.is_late(terms)),
             is_suspended: self.is_suspended,
             promise_ms: terms.map(|_| howdah_core::millis(self.rounds.promise(now))),
             silent_epoch: self.listener.silent_epoch(),

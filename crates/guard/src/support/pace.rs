@@ -98,8 +98,8 @@ impl Rounds {
     pub fn due(&mut self, now: BootInstant) -> Vec<MemberName> {
         let began = self.began;
         let is_overdue = now >= self.began + self.promise(now) / 7;
-        self.peers.retain(|name, it| {
-            self.names.contains(name) && now.since(it.answered) < self.pace.forget_after
+        self.peers.retain(|name, peer| {
+            self.names.contains(name) && now.since(peer.answered) < self.pace.forget_after
         });
         for peer in self.peers.values_mut().filter(|peer| is_overdue && peer.answered < began) {
             peer.in_time_since = None;
@@ -157,7 +157,7 @@ impl Rounds {
         let needed =
             |since| if Some(since) <= first_was_due { STEADY_FROM_THE_START } else { STEADY_AFTER };
         let is_steady =
-            |peer: &Peer| peer.in_time_since.is_some_and(|it| now.since(it) >= needed(it));
+            |peer: &Peer| peer.in_time_since.is_some_and(|time| now.since(time) >= needed(time));
         self.peers
             .iter()
             .filter(|(_, peer)| is_steady(peer))
@@ -167,10 +167,9 @@ impl Rounds {
 
     /// Whether too few supporters answer in time.
     pub fn is_late(&self, terms: &Terms) -> bool {
-        let in_time = self
-            .peers
-            .iter()
-            .filter(|(name, it)| it.in_time_since.is_some() && terms.names(name, it.incarnation));
+        let in_time = self.peers.iter().filter(|(name, peer)| {
+            peer.in_time_since.is_some() && terms.names(name, peer.incarnation)
+        });
         in_time.count() < terms.answers_needed()
     }
 }

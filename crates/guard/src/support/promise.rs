@@ -144,24 +144,30 @@ impl Backing {
 
     /// Called for an applied renewal without supporters. After it, no earlier proposal can name any (rule F5).
     pub fn relax(&mut self, epoch: Epoch, renewals: u64) {
-        self.enforced
-            .take_if(|it| (it.epoch, it.seen) < (epoch, renewals) || !safety_rules().drop_last);
+        self.enforced.take_if(|enforced| {
+            (enforced.epoch, enforced.seen) < (epoch, renewals) || !safety_rules().drop_last
+        });
     }
 
     /// The terms that apply to the primary of this epoch.
     pub fn terms(&self, epoch: Epoch) -> Option<&Terms> {
-        Some(&self.enforced.as_ref().filter(|it| it.epoch == epoch)?.terms)
+        Some(&self.enforced.as_ref().filter(|enforced| enforced.epoch == epoch)?.terms)
     }
 
     /// When the primary of this epoch must be suspended (rule F2); `None` if it needs no support.
     pub fn ends_at(&self, epoch: Epoch) -> Option<BootInstant> {
-        self.enforced.as_ref().filter(|it| it.epoch == epoch).map(|it| self.end_of(it))
+        self.enforced
+            .as_ref()
+            .filter(|enforced| enforced.epoch == epoch)
+            .map(|enforced| self.end_of(enforced))
     }
 
     fn end_of(&self, Enforced { epoch, terms, .. }: &Enforced) -> BootInstant {
-        let counted =
-            self.answers.iter().filter(|(name, it)| it.1 == *epoch && terms.names(name, it.0));
-        let mut ends: Vec<BootInstant> = counted.map(|(_, it)| it.2).collect();
+        let counted = self
+            .answers
+            .iter()
+            .filter(|(name, answer)| answer.1 == *epoch && terms.names(name, answer.0));
+        let mut ends: Vec<BootInstant> = counted.map(|(_, answer)| answer.2).collect();
         ends.sort_unstable();
         ends.into_iter().rev().nth(terms.answers_needed().saturating_sub(1)).unwrap_or_default()
     }
@@ -175,7 +181,7 @@ mod tests {
     fn three_of_four_withdrawals_need_the_two_latest_answers() {
         let (epoch, guard, mut backing) = (Epoch(3), Incarnation(1), Backing::default());
         let terms = Terms {
-            supporters: ["a", "b", "c", "d"].map(|it| (it.into(), guard)).into(),
+            supporters: ["a", "b", "c", "d"].map(|name| (name.into(), guard)).into(),
             withdrawals: 3,
         };
         let armed = Armed { epoch, renewals: 5, deadline: BootInstant(999) };

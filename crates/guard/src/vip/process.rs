@@ -89,7 +89,7 @@ impl State {
         }
         // An administrator or a restart of the network can remove the address.
         if self.is_wanted_indefinitely
-            && self.index().and_then(|it| self.find(it)) == Ok(Found::Absent)
+            && self.index().and_then(|index| self.find(index)) == Ok(Found::Absent)
         {
             self.held = None;
             let result = self.hold(None);

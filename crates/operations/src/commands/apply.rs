@@ -89,7 +89,9 @@ async fn follow(run: &Run, id: u64, mut events: EventReporter<'_>) -> Outcome {
     let mut reported = None;
     let look = |view: &ClusterView<'_>| {
         events.report(view);
-        let Some(applying) = view.state.applying.as_ref().filter(|it| it.audit.id == id) else {
+        let Some(applying) =
+            view.state.applying.as_ref().filter(|applying| applying.audit.id == id)
+        else {
             return Seen::Result(Err(OperationError::Superseded));
         };
         if let Some(text) = applying.stage_text().filter(|text| reported.as_ref() != Some(text)) {

@@ -59,7 +59,7 @@ pub(super) async fn list(node: &NodeHandle, tasks_only: bool) -> Result<BackupsR
         .running
         .as_ref()
         .map(|run| with_store(running(run, facts.get(&run.runner)), run, &state));
-    let with_previous_data = facts.into_iter().filter(|(_, it)| it.has_previous_data);
+    let with_previous_data = facts.into_iter().filter(|(_, facts)| facts.has_previous_data);
     Ok(BackupsResponse {
         tasks: tasks.chain(running).collect(),
         previous_data_on: with_previous_data.map(|(name, _)| name.0).collect(),
@@ -126,7 +126,8 @@ async fn list_store(node: &NodeHandle, backup: &BackupConfig, tasks_only: bool) 
 
 fn running(run: &backup::Run, of_runner: Option<&BackupFacts>) -> BackupTask {
     let task = BackupTask::from(run);
-    let Some((_, it)) = of_runner.and_then(|it| it.progress).filter(|(id, _)| *id == run.id) else {
+    let Some((_, it)) = of_runner.and_then(|facts| facts.progress).filter(|(id, _)| *id == run.id)
+    else {
         return task;
     };
     let remaining_ms = it.remaining_s.unwrap_or(0).saturating_mul(1000);
@@ -134,24 +135,24 @@ fn running(run: &backup::Run, of_runner: Option<&BackupFacts>) -> BackupTask {
 }
 
 fn listed(catalog: &Catalog, path: &WalPath, state: &ClusterState) -> Vec<control::Backup> {
-    let usable: Vec<&str> = catalog.usable(path).map(|it| it.label.as_str()).collect();
+    let usable: Vec<&str> = catalog.usable(path).map(|backup| backup.label.as_str()).collect();
     let drill_ms = |of: &str| {
-        state.backups.results_of(&Task::Drill).find_map(|it| match &it.result {
+        state.backups.results_of(&Task::Drill).find_map(|ended| match &ended.result {
             Ok(Done::Drilled { label, recovery_ms, .. }) if label == of => Some(*recovery_ms),
             _ => None,
         })
     };
-    let all = catalog.backups.iter().map(|it| control::Backup {
-        label: it.label.clone(),
-        full: it.is_full,
-        member: it.member.clone(),
-        timeline: it.stop.timeline.0,
-        ended_ms: it.ended_at.0,
-        bytes: it.bytes,
-        stored_bytes: it.stored_bytes,
-        current: usable.contains(&it.label.as_str()),
-        flaw: it.flaw.map(|it| it.to_string()).unwrap_or_default(),
-        drill_ms: drill_ms(&it.label).unwrap_or(0),
+    let all = catalog.backups.iter().map(|backup| control::Backup {
+        label: backup.label.clone(),
+        full: backup.is_full,
+        member: backup.member.clone(),
+        timeline: backup.stop.timeline.0,
+        ended_ms: backup.ended_at.0,
+        bytes: backup.bytes,
+        stored_bytes: backup.stored_bytes,
+        current: usable.contains(&backup.label.as_str()),
+        flaw: backup.flaw.map(|flaw| flaw.to_string()).unwrap_or_default(),
+        drill_ms: drill_ms(&backup.label).unwrap_or(0),
     });
     all.collect()
 }
@@ -189,8 +190,10 @@ impl BeginTask {
         let config = node.configured();
         let state = node.state();
         let backup = store_for_task(node, &request.store)?;
-        let needs_full =
-            state.backups.archive_in(Some(&backup.destination)).is_some_and(|it| it.needs_backup);
+        let needs_full = state
+            .backups
+            .archive_in(Some(&backup.destination))
+            .is_some_and(|archive| archive.needs_backup);
         let task = match request.task.as_str() {
             "full" | "incremental" => Task::Backup { full: request.task == "full" || needs_full },
             "verify" => Task::Verify,

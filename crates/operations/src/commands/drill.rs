@@ -62,10 +62,15 @@ impl RunDrill {
     ) -> Result<Term, OperationError> {
         let check = |view: &ClusterView<'_>| {
             first_unmet(&self.checks(view)).map_or(Ok(()), Err)?;
-            let is_old =
-                |it: &&MemberReport| since.is_some_and(|since| it.age > view.now.since(since));
-            let silent: Vec<_> =
-                view.report().all_members().filter(is_old).map(|it| it.name.clone()).collect();
+            let is_old = |member: &&MemberReport| {
+                since.is_some_and(|since| member.age > view.now.since(since))
+            };
+            let silent: Vec<_> = view
+                .report()
+                .all_members()
+                .filter(is_old)
+                .map(|member| member.name.clone())
+                .collect();
             if !silent.is_empty() {
                 return Err(OperationError::NotHealthy(Unhealthy::MembersDown(silent)));
             }

@@ -23,8 +23,9 @@ pub(crate) struct EndSession {
 
 /// `None` if this transaction does not block others any longer. An operator must not end other sessions.
 pub(crate) fn blocker<'a>(view: &ClusterView<'a>, transaction: Transaction) -> Option<&'a Blocker> {
-    let is_meant =
-        |it: &&Blocker| (it.session.pid, it.began) == transaction && it.state.can_be_ended();
+    let is_meant = |blocker: &&Blocker| {
+        (blocker.session.pid, blocker.began) == transaction && blocker.state.can_be_ended()
+    };
     view.clients()?.blockers.iter().find(is_meant)
 }
 
@@ -40,9 +41,9 @@ pub(crate) async fn on_this_member(
 
 impl EndSession {
     pub fn new(local: &Local, transaction: Transaction, only_statement: bool) -> Self {
-        let session = local
-            .node
-            .with_view(|view| blocker(view, transaction).map(|it| it.session.to_string()));
+        let session = local.node.with_view(|view| {
+            blocker(view, transaction).map(|blocker| blocker.session.to_string())
+        });
         let session = session.unwrap_or_else(|| format!("process {}", transaction.0));
         Self { transaction, only_statement, session, local: local.clone() }
     }

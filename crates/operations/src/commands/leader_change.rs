@@ -73,7 +73,7 @@ pub(super) fn target(candidate: &str, site: &str) -> Option<String> {
 pub(super) fn leads_already(run: &Run, site: &str) -> bool {
     run.node.with_view(|view| {
         view.why_not_serving().is_none()
-            && view.leader().is_some_and(|it| view.state.site_of(it) == Some(site))
+            && view.leader().is_some_and(|name| view.state.site_of(name) == Some(site))
     })
 }
 

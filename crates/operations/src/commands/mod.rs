@@ -182,7 +182,7 @@ impl Control for ControlService {
         if request.get_ref().dry_run {
             return dry_run(switchover::checks(&self.0, request.get_ref()).0);
         }
-        self.start(request, |it| it)
+        self.start(request, |request| request)
     }
 
     type FailoverStream = Steps;
@@ -190,7 +190,7 @@ impl Control for ControlService {
         if request.get_ref().dry_run {
             return dry_run(self.0.with_view(|view| failover::checks(view, request.get_ref()).0));
         }
-        self.start(request, |it| it)
+        self.start(request, |request| request)
     }
 
     type PromoteStream = Steps;
@@ -200,12 +200,15 @@ impl Control for ControlService {
 
     type ReinitStream = Steps;
     async fn reinit(&self, request: Request<ReinitRequest>) -> Answer<Steps> {
-        self.start(request, |it| reinit::Reinit { member: MemberName(it.member), wait: true })
+        self.start(request, |request| reinit::Reinit {
+            member: MemberName(request.member),
+            wait: true,
+        })
     }
 
     type RestartStream = Steps;
     async fn restart(&self, request: Request<RestartRequest>) -> Answer<Steps> {
-        self.start(request, |it| it)
+        self.start(request, |request| request)
     }
 
     type ScheduleStream = Steps;
@@ -218,12 +221,16 @@ impl Control for ControlService {
                 "a switchover to another site cannot be scheduled",
             ));
         }
-        self.start(request, |it| schedule::Add::new(&self.0.state(), WallTime(it.at_ms), operation))
+        self.start(request, |request| {
+            schedule::Add::new(&self.0.state(), WallTime(request.at_ms), operation)
+        })
     }
 
     type FlushStream = Steps;
     async fn flush(&self, request: Request<FlushRequest>) -> Answer<Steps> {
-        self.start(request, |it| schedule::Cancel::new(&self.0.state(), named(&it.restart_of)))
+        self.start(request, |request| {
+            schedule::Cancel::new(&self.0.state(), named(&request.restart_of))
+        })
     }
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {
@@ -242,12 +249,18 @@ impl Control for ControlService {
 
     type FenceStream = Steps;
     async fn fence(&self, request: Request<FenceRequest>) -> Answer<Steps> {
-        self.start(request, |it| fence::Fence { member: MemberName(it.member), fenced: true })
+        self.start(request, |request| fence::Fence {
+            member: MemberName(request.member),
+            fenced: true,
+        })
     }
 
     type UnfenceStream = Steps;
     async fn unfence(&self, request: Request<UnfenceRequest>) -> Answer<Steps> {
-        self.start(request, |it| fence::Fence { member: MemberName(it.member), fenced: false })
+        self.start(request, |request| fence::Fence {
+            member: MemberName(request.member),
+            fenced: false,
+        })
     }
 
     async fn create_token(
@@ -290,7 +303,7 @@ impl Control for ControlService {
 
     type RotateSecretsStream = Steps;
     async fn rotate_secrets(&self, request: Request<RotateSecretsRequest>) -> Answer<Steps> {
-        self.start(request, |it| it)
+        self.start(request, |request| request)
     }
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
@@ -346,7 +359,7 @@ impl Control for ControlService {
         if request.get_ref().dry_run {
             return dry_run(self.0.with_view(|view| vec![view.has_majority()]));
         }
-        self.start(request, |it| members::Add(MemberName(it.member)))
+        self.start(request, |request| members::Add(MemberName(request.member)))
     }
 
     type RemoveMemberStream = Steps;
@@ -367,7 +380,7 @@ impl Control for ControlService {
         if request.get_ref().dry_run {
             return dry_run(self.0.with_view(|view| vec![view.has_majority()]));
         }
-        self.start(request, |it| restart_agent::RestartAgent(MemberName(it.member)))
+        self.start(request, |request| restart_agent::RestartAgent(MemberName(request.member)))
     }
 
     type BeginProcedureStream = Steps;

@@ -49,7 +49,8 @@ impl Perform for Reinit {
 
     async fn perform(self, run: &Run) -> Outcome {
         let Self { member, wait } = self;
-        let old_data = run.node.with_view(|view| view.status_of(&member).map(|(it, _)| it.data_id));
+        let old_data =
+            run.node.with_view(|view| view.status_of(&member).map(|(status, _)| status.data_id));
         run.node.request_reinit(&member).await?;
         if !wait {
             return Ok(Success::RebuildStarted { member });

@@ -32,7 +32,9 @@ impl Perform for RestartRequest {
         let role = &self.role;
         let version_below = &self.postgres_version_below;
         let conditions = RestartConditions { role, pending: self.pending, version_below };
-        conditions.unmet(&member).map_or(Ok(()), |it| Err(OperationError::RestartCondition(it)))
+        conditions
+            .unmet(&member)
+            .map_or(Ok(()), |condition| Err(OperationError::RestartCondition(condition)))
     }
 
     async fn perform(self, run: &Run) -> Outcome {

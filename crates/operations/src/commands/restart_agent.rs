@@ -25,8 +25,9 @@ impl Perform for RestartAgent {
     /// If the member is this one, the operation ends with the agent, and has no result.
     async fn perform(self, run: &Run) -> Outcome {
         let member = self.0;
-        let before =
-            run.node.with_view(|view| view.recent_status(&member).map(|it| it.facts.agent.clone()));
+        let before = run
+            .node
+            .with_view(|view| view.recent_status(&member).map(|status| status.facts.agent.clone()));
         match run.node.request_new_agent(&member).await {
             // The agent can end before its answer is sent. Its status shows whether it was replaced.
             Err(OperationError::MemberUnreachable { .. }) if before.is_some() => {}
@@ -36,7 +37,11 @@ impl Perform for RestartAgent {
             let is_new = |status: &&MemberStatus| {
                 Some(&status.facts.agent) != before.as_ref() && status.has_quorum
             };
-            match view.recent_status(&member).filter(is_new).and_then(|it| it.facts.agent.clone()) {
+            match view
+                .recent_status(&member)
+                .filter(is_new)
+                .and_then(|status| status.facts.agent.clone())
+            {
                 Some(agent) => Seen::Result(Ok(Success::AgentRestarted {
                     member: member.clone(),
                     version: agent.version,

@@ -68,10 +68,12 @@ pub(super) async fn answer(
             return Err(Status::invalid_argument(text));
         }
     };
-    if let Some(other) = state.activities().find(|it| it.refuses(activity::Request::Restore)) {
+    if let Some(other) =
+        state.activities().find(|activity| activity.refuses(activity::Request::Restore))
+    {
         return Err(refused(other.rejection()));
     }
-    let from = Some(request.from_backup).filter(|it| !it.is_empty());
+    let from = Some(request.from_backup).filter(|label| !label.is_empty());
     let accept_gap = request.accept_gap;
     let wanted = Request { undo, from, accept_gap, ..Request::new(target) };
     let preview = Box::pin(preview(node, &wanted, &request.store)).await.map_err(refused)?;
@@ -107,7 +109,7 @@ fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {
         data_bytes: plan.backup.bytes,
         wal_bytes: forecast.wal_bytes,
         space_bytes: forecast.space_bytes,
-        backup_flaw: plan.backup.flaw.map(|it| it.to_string()).unwrap_or_default(),
+        backup_flaw: plan.backup.flaw.map(|flaw| flaw.to_string()).unwrap_or_default(),
         free_bytes: preview.runner_facts.free_bytes,
         estimated_ms: u64::try_from(forecast.duration.as_millis()).unwrap_or(u64::MAX),
         keeps_present_data: !preview.runner_facts.has_previous_data,

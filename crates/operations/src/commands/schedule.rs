@@ -69,7 +69,7 @@ impl Perform for Add {
             (Plan::Restart { role, pending, version_below, .. }, _) => {
                 let invalid =
                     RestartConditions { role, pending: *pending, version_below }.invalid();
-                invalid.map_or(Ok(()), |it| Err(OperationError::RestartCondition(it)))
+                invalid.map_or(Ok(()), |condition| Err(OperationError::RestartCondition(condition)))
             }
         }
     }

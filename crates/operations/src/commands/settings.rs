@@ -171,7 +171,7 @@ pub async fn checked(
         pending_members: Vec::new(),
     };
     response.warnings.extend(strict_warning(&state, &edited.settings));
-    let mut keys = changes.iter().map(|it| it.key.as_str()).collect::<Vec<_>>().join(", ");
+    let mut keys = changes.iter().map(|change| change.key.as_str()).collect::<Vec<_>>().join(", ");
     clip(&mut keys);
     let settings = edited.settings;
     let by = caller.name();
@@ -186,8 +186,9 @@ pub fn replacement(json: String, expected_version: u64) -> EditConfigRequest {
 
 /// Says so if the change makes commits depend on every standby.
 fn strict_warning(state: &ClusterState, new: &Settings) -> Option<String> {
-    let needs_all =
-        |it: &Settings| it.is_strict() && state.members.len() <= it.sync_policy().count + 1;
+    let needs_all = |settings: &Settings| {
+        settings.is_strict() && state.members.len() <= settings.sync_policy().count + 1
+    };
     (needs_all(new) && !needs_all(&state.settings)).then(|| {
         "synchronous_mode_strict: commits wait while a standby is down, because the cluster has no spare one"
             .to_owned()
@@ -231,8 +232,11 @@ fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, 
 /// A file with all settings stays valid across the promotion: it neither causes one, nor tries to undo it.
 fn keep_source(document: &mut serde_json::Map<String, Value>, state: &ClusterState) {
     const KEY: &str = howdah_config::sections::standby_cluster::KEY;
-    let was_promoted =
-        state.settings_history.versions.iter().any(|it| it.settings.standby_cluster.is_some());
+    let was_promoted = state
+        .settings_history
+        .versions
+        .iter()
+        .any(|version| version.settings.standby_cluster.is_some());
     if state.is_standby_cluster() {
         document.entry(KEY).or_insert_with(|| cluster::shown(&state.settings)[KEY].take());
     } else if was_promoted {

@@ -140,7 +140,8 @@ fn obstacle(view: &ClusterView<'_>) -> Option<Option<StandbyRefusal>> {
     let Some(status) = view.state.standby_leader().and_then(|name| view.recent_status(name)) else {
         return Some(Some(StandbyRefusal::NoStandbyLeader));
     };
-    let streamed = source.hosts.iter().find(|it| status.facts.source_host == Some(it.to_string()));
+    let streamed =
+        source.hosts.iter().find(|host| status.facts.source_host == Some(host.to_string()));
     match &status.facts.promotion {
         _ if source.hosts.is_empty() => Some(Some(StandbyRefusal::OnlyArchive)),
         _ if !status.running => Some(Some(StandbyRefusal::NotRunning(status.member.clone()))),
@@ -151,7 +152,8 @@ fn obstacle(view: &ClusterView<'_>) -> Option<Option<StandbyRefusal>> {
 
 /// Gives the grant to this member, and waits until it has turned to the source.
 pub(super) async fn change_leader(run: &Run, to: MemberName) -> Outcome {
-    let incarnation = run.node.with_view(|view| view.recent_status(&to).map(|it| it.incarnation));
+    let incarnation =
+        run.node.with_view(|view| view.recent_status(&to).map(|status| status.incarnation));
     let incarnation =
         incarnation.ok_or_else(|| OperationError::MemberUnreachable { member: to.clone() })?;
     let attempt = run.node.state().bootstrap.attempt().unwrap_or(0).saturating_add(1);

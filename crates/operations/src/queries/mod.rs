@@ -67,7 +67,7 @@ pub(crate) fn events(node: &NodeHandle, follow: bool) -> ReceiverStream<Event> {
 
 pub(crate) fn history(state: &ClusterState) -> HistoryResponse {
     HistoryResponse {
-        changes: state.changes.iter().map(|it| convert::change(state, it)).collect(),
+        changes: state.changes.iter().map(|recorded| convert::change(state, recorded)).collect(),
         outages: state.journal.outages.iter().map(Into::into).collect(),
         drills: state.journal.drills.iter().map(Into::into).collect(),
     }
@@ -83,7 +83,10 @@ pub(crate) fn explain(view: &ClusterView<'_>, epoch: Epoch) -> Result<ExplainRes
     let (change, mut lines) = explained.ok_or_else(unknown)?;
     let not_writable = view.why_not_writable().filter(|_| epoch == Epoch(0));
     lines.extend(not_writable.map(|why| format!("The cluster accepts no writes: {why}.")));
-    Ok(ExplainResponse { change: change.map(|it| convert::change(view.state, it)), lines })
+    Ok(ExplainResponse {
+        change: change.map(|recorded| convert::change(view.state, recorded)),
+        lines,
+    })
 }
 
 /// How far this member has applied the replicated log, a checksum of its state, and the recorded timelines. `howdah

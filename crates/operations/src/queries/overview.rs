@@ -47,8 +47,8 @@ pub(crate) async fn blocking_queries(local: &Local) -> BTreeMap<i32, String> {
 }
 
 pub(crate) fn own_queries(postgres: Option<&LocalPostgres>) -> BTreeMap<i32, String> {
-    let queries =
-        postgres.and_then(|it| Some(it.checks.clients.borrow().as_ref()?.queries.clone()));
+    let queries = postgres
+        .and_then(|postgres| Some(postgres.checks.clients.borrow().as_ref()?.queries.clone()));
     queries.into_iter().flatten().map(|(pid, query)| (pid, shown(&query))).collect()
 }
 

@@ -84,17 +84,17 @@ fn encode(
         closed_because: leader.why_not,
         handing_over: leader.handing_over,
     };
-    let encode_server = |it: Backend| RouteServer {
+    let encode_server = |backend: Backend| RouteServer {
         read_exclusion: EXCLUSIONS
             .iter()
-            .find(|(why, _)| *why == it.read_exclusion)
+            .find(|(why, _)| *why == backend.read_exclusion)
             .map_or("down", |(_, name)| name)
             .to_owned(),
-        member: it.name.0,
-        address: it.address,
-        zone: it.zone,
-        site: it.site,
-        serves: it.serves,
+        member: backend.name.0,
+        address: backend.address,
+        zone: backend.zone,
+        site: backend.site,
+        serves: backend.serves,
     };
     RoutesResponse {
         version: hasher.finish(),
@@ -106,7 +106,7 @@ fn encode(
             .state
             .members
             .values()
-            .map(|it| it.control_address.clone())
+            .map(|member| member.control_address.clone())
             .collect(),
         renewals: view.state.leader.as_ref().map_or(0, |record| record.renewals),
         lease_ended: held.is_none(),

@@ -150,7 +150,9 @@ impl Run {
         if required_level > self.node.state().feature_level.max(level::V0_1_0) {
             return Err(OperationError::MembersTooOld);
         }
-        operation.and_then(|it| it.needs()).map_or(Ok(()), |it| self.node.state().admit(it))
+        operation
+            .and_then(|operation| operation.needs())
+            .map_or(Ok(()), |request| self.node.state().admit(request))
     }
 
     /// Sends the result to the client and to the audit log.

@@ -42,7 +42,7 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
         }
     }
     let members: Vec<_> =
-        report.members.iter().filter(|it| timeouts_ms.contains_key(&it.name)).collect();
+        report.members.iter().filter(|member| timeouts_ms.contains_key(&member.name)).collect();
     let restart =
         |name: &MemberName| Task::RestartPostgres { timeout_ms: timeouts_ms[name], only: None };
     let steps = RestartOrder::of(&members).steps(&report.members, Kind::ScheduledRestart, restart);

@@ -125,7 +125,7 @@ pub(super) fn with_includes(file: &Path, depth: u32) -> Result<Vec<String>, File
         };
         lines.push(format!("#{line}"));
         for path in
-            included.into_iter().filter(|it| !it.ends_with(super::adopted_values::HOWDAH_CONF))
+            included.into_iter().filter(|path| !path.ends_with(super::adopted_values::HOWDAH_CONF))
         {
             lines.extend(with_includes(&path, depth + 1)?);
         }

@@ -41,10 +41,10 @@ pub fn values_in(file: &Path) -> Result<Values, FileError> {
 }
 
 fn is_kept(name: &str, value: &str) -> bool {
-    let least = AT_LEAST.iter().chain(&RESERVED).find(|(it, _)| *it == name);
+    let least = AT_LEAST.iter().chain(&RESERVED).find(|(known, _)| *known == name);
     ANY_VALUE.contains(&name)
         || name == "wal_level" && value.eq_ignore_ascii_case("logical")
-        || least.is_some_and(|(_, least)| value.parse().is_ok_and(|it: u32| it > *least))
+        || least.is_some_and(|(_, least)| value.parse().is_ok_and(|number: u32| number > *least))
 }
 
 /// The values that take the place of Howdah's defaults. If a file cannot be read, the start reports this.
@@ -85,10 +85,11 @@ fn record_used(data_dir: &Path, mut used: Values, configured: &Values) -> Result
     let altered = values_in(&data_dir.join("postgresql.auto.conf"))?;
     let number = |value: &String| value.parse::<u32>().ok();
     let is_lower = |name: &String, value: &String| {
-        written.get(name).is_none_or(|it| number(it) <= number(value))
+        written.get(name).is_none_or(|present| number(present) <= number(value))
     };
     used.retain(|name, value| is_lower(name, value) && !altered.contains_key(name));
-    let is_removed = |name: &str| name == "wal_level" || AT_LEAST.iter().any(|(it, _)| *it == name);
+    let is_removed =
+        |name: &str| name == "wal_level" || AT_LEAST.iter().any(|(known, _)| *known == name);
     used.extend(
         altered.into_iter().filter(|(name, value)| is_removed(name) && is_kept(name, value)),
     );

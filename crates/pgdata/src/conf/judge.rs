@@ -109,7 +109,7 @@ impl Judge<'_> {
             .into_iter()
             .filter_map(|(name, _)| Some((name, in_base_unit(name)?)));
         let needs_huge_pages =
-            parameters.get("huge_pages").is_some_and(|it| boolean(it) == Some(true));
+            parameters.get("huge_pages").is_some_and(|value| boolean(value) == Some(true));
         let shortages = Memory::of_this_machine().shortages(values.collect(), needs_huge_pages);
         let left_out = |(name, cause): (&str, String)| {
             let value = (*parameters.get(name)?).to_owned();

@@ -121,7 +121,8 @@ pub fn usable_mb() -> Option<u64> {
 
 /// Those in use count, too, because the running server may have them.
 fn huge_page_bytes() -> Option<u128> {
-    let sizes = entries("/sys/kernel/mm/hugepages".as_ref()).ok().filter(|it| !it.is_empty())?;
+    let sizes =
+        entries("/sys/kernel/mm/hugepages".as_ref()).ok().filter(|sizes| !sizes.is_empty())?;
     let bytes = |dir: &PathBuf| {
         let kb: u128 = dir
             .file_name()?
@@ -157,7 +158,11 @@ mod tests {
             (&[large, ("wal_buffers", 1 << 18)], false, &["shared_buffers"]),
         ] {
             let found = machine.shortages(values.iter().copied().collect(), needs_huge_pages);
-            assert_eq!(found.iter().map(|it| it.0).collect::<Vec<_>>(), expected, "{values:?}");
+            assert_eq!(
+                found.iter().map(|refusal| refusal.0).collect::<Vec<_>>(),
+                expected,
+                "{values:?}"
+            );
         }
         let unknown = Memory { total_bytes: None, huge_page_bytes: None };
         assert_eq!(unknown.shortages([("shared_buffers", 1 << 30)].into(), true), []);

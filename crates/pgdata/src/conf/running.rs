@@ -88,7 +88,7 @@ impl Running {
             (!socket_dir.is_empty()).then(|| data_dir.join(socket_dir).display().to_string());
         let address = if ["*", "0.0.0.0", "::"].contains(&address) { "localhost" } else { address };
         let mut first_error = None;
-        for host in socket.as_deref().into_iter().chain([address]).filter(|it| !it.is_empty()) {
+        for host in socket.as_deref().into_iter().chain([address]).filter(|host| !host.is_empty()) {
             for database in DATABASES {
                 match ask(access, [host, port, database]) {
                     Ok(running) => return Ok(Some(running)),
@@ -100,7 +100,7 @@ impl Running {
     }
 
     pub fn value(&self, name: &str) -> Option<&str> {
-        self.parameters.get(name).map(|it| it.value.as_str())
+        self.parameters.get(name).map(|parameter| parameter.value.as_str())
     }
 }
 

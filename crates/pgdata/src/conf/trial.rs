@@ -36,7 +36,8 @@ pub type Values = BTreeMap<String, String>;
 
 /// Whether a trial says nothing about this parameter. One with a dot belongs to a library.
 pub fn is_untried(name: &str) -> bool {
-    name.contains('.') || FORCED.split_whitespace().any(|it| it.split('=').next() == Some(name))
+    name.contains('.')
+        || FORCED.split_whitespace().any(|setting| setting.split('=').next() == Some(name))
 }
 
 /// Changes with which PostgreSQL does not start.
@@ -216,7 +217,7 @@ mod tests {
             (&[("log_directory", "/nonexistent/log"), ("logging_collector", "off")], true),
         ] {
             let values =
-                parameters.iter().map(|(name, it)| ((*name).into(), (*it).into())).collect();
+                parameters.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
             assert_eq!(
                 unusable_log_directory(&values, dir.path()).is_none(),
                 is_usable,

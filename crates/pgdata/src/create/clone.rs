@@ -141,12 +141,12 @@ impl Destination {
     /// Removes the stages of the tablespaces that the new data does not have, because its recovery has dropped them.
     pub fn remove_unused_tablespaces(&self) -> Result<(), CloneError> {
         let used = tablespace_links(&self.new_data())?;
-        let is_used = |it: &Place| used.iter().any(|(_, dir)| *dir == it.stage(Stage::New));
+        let is_used = |place: &Place| used.iter().any(|(_, dir)| *dir == place.stage(Stage::New));
         Ok(self
             .tablespaces
             .iter()
-            .filter(|it| !is_used(it))
-            .try_for_each(|it| it.remove(Stage::New))?)
+            .filter(|place| !is_used(place))
+            .try_for_each(|place| place.remove(Stage::New))?)
     }
 
     /// The directories that are written to.

@@ -24,11 +24,11 @@ pub fn unmet(data_dir: &Path, major: u32, configured: &BTreeMap<String, String>)
     slots.retain(|dir| dir.extension().is_none());
     let is_logical = |dir: &&PathBuf| {
         std::fs::read(dir.join("state"))
-            .is_ok_and(|it| it.get(DATABASE_OID).is_some_and(|oid| oid != [0; 4]))
+            .is_ok_and(|bytes| bytes.get(DATABASE_OID).is_some_and(|oid| oid != [0; 4]))
     };
     let mut needs = Vec::new();
     if !crate::versions::decodes_on_demand(major)
-        && !configured.get("wal_level").is_some_and(|it| it.eq_ignore_ascii_case("logical"))
+        && !configured.get("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("logical"))
         && let Some(slot) = slots.iter().find(is_logical).and_then(|dir| dir.file_name())
     {
         let cause = format!("it stays `logical` until the slot {} is dropped", slot.display());
@@ -38,8 +38,9 @@ pub fn unmet(data_dir: &Path, major: u32, configured: &BTreeMap<String, String>)
         ("max_replication_slots", slots.len(), "slots"),
         ("max_prepared_transactions", list("pg_twophase").len(), "prepared transactions"),
     ] {
-        let least = AT_LEAST.iter().find(|(it, _)| *it == name).map(|(_, least)| *least as usize);
-        let limit = configured.get(name).and_then(|it| it.trim().parse().ok()).max(least);
+        let least =
+            AT_LEAST.iter().find(|(known, _)| *known == name).map(|(_, least)| *least as usize);
+        let limit = configured.get(name).and_then(|value| value.trim().parse().ok()).max(least);
         if limit.is_some_and(|limit| limit < count) {
             let cause = format!("it is raised to {count}, the number of {things} that exist");
             needs.push(Need { name, value: count.to_string(), cause });
@@ -65,7 +66,7 @@ mod tests {
             let configured = values.map(|(name, value)| (name.to_owned(), value.to_owned()));
             unmet(data.path(), 15, &configured.into())
                 .into_iter()
-                .map(|it| it.value)
+                .map(|need| need.value)
                 .collect::<Vec<_>>()
         };
         assert_eq!(needs("10", "0"), ["11", "1"]);

@@ -113,7 +113,7 @@ mod tests {
         let mut all = [entries(volume).unwrap(), entries(&data).unwrap()].concat();
         all.sort();
         let names: Vec<_> =
-            all.iter().map(|it| it.strip_prefix(volume).unwrap().to_str().unwrap()).collect();
+            all.iter().map(|path| path.strip_prefix(volume).unwrap().to_str().unwrap()).collect();
         (result, names.join(" "))
     }
 

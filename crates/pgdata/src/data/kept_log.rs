@@ -20,7 +20,9 @@ pub fn keep(data_dir: &Path, mut limit: u64) -> Result<PathBuf, FileError> {
     DirBuilder::new().mode(0o700).create(&kept).context("create", &kept)?;
     let mut logs = entries(&data_dir.join("log"))?;
     logs.retain(|path| path.is_file());
-    logs.sort_by_cached_key(|path| Reverse(fs::metadata(path).and_then(|it| it.modified()).ok()));
+    logs.sort_by_cached_key(|path| {
+        Reverse(fs::metadata(path).and_then(|metadata| metadata.modified()).ok())
+    });
     for path in logs {
         let Some(name) = path.file_name().filter(|_| limit > 0) else { break };
         limit -= copy_end(&path, &kept.join(name), limit).context("copy", &path)?;

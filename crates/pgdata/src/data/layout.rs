@@ -172,7 +172,7 @@ pub fn supports_syncfs(data_dir: &Path) -> bool {
     let tablespaces = tablespaces.into_iter().map(|(link, _)| link);
     let known = [EXT4_SUPER_MAGIC, XFS, BTRFS_SUPER_MAGIC];
     let mut dirs = tablespaces.chain([data_dir.to_owned(), data_dir.join("pg_wal")]);
-    dirs.all(|dir| statfs(&dir).is_ok_and(|it| known.contains(&it.filesystem_type())))
+    dirs.all(|dir| statfs(&dir).is_ok_and(|stat| known.contains(&stat.filesystem_type())))
 }
 
 /// The free bytes on the volumes of these directories, which need not exist yet. `None` if a file system may hold more than it

@@ -41,12 +41,12 @@ pub fn repair(data_dir: &Path) {
 fn open_to_group(data_dir: &Path) {
     let list = |dir: &Path| super::layout::entries(dir).unwrap_or_default();
     let mut paths = list(data_dir);
-    paths.retain(|it| {
-        it.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"howdah"))
+    paths.retain(|path| {
+        path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"howdah"))
     });
     paths.extend(
         ["standby.signal", "postgresql.conf", "postgresql.auto.conf", "log"]
-            .map(|it| data_dir.join(it)),
+            .map(|name| data_dir.join(name)),
     );
     paths.push(crate::server::server_log::postmaster_log(data_dir));
     for path in paths.into_iter().chain(list(&data_dir.join("pg_replslot"))) {

@@ -88,7 +88,7 @@ mod tests {
         let table = b"1 0 0:1 / / rw master:1 - overlay overlay rw\n2 1 8:1 /v /pg/data rw - ext4 /dev/sda rw\n\
                       3 1 8:1 /w /run rw - ext4 /dev/sda rw\n4 3 0:2 / /run rw - tmpfs tmpfs rw\n";
         let found = ["/pg/data/base", "/pg/data.howdah", "/run/raft"]
-            .map(|it| storage_in(table, Path::new(it)));
+            .map(|path| storage_in(table, Path::new(path)));
         assert_eq!(found, [Storage::Persistent, Storage::ContainerLayer, Storage::Memory]);
     }
 }

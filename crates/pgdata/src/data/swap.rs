@@ -283,7 +283,7 @@ pub fn finish(data_dir: &Path) -> Result<(), SwapError> {
         Step::Link { .. } => None,
     });
     for stage in sources.collect::<BTreeSet<_>>().into_iter().filter(|dir| {
-        [Stage::New, Stage::Upgraded, Stage::Previous].iter().any(|it| it.is_at(dir))
+        [Stage::New, Stage::Upgraded, Stage::Previous].iter().any(|stage| stage.is_at(dir))
             && dir.parent().is_some_and(|parent| parent.ends_with(WORK_DIR))
     }) {
         remove_stage(stage)?;

@@ -95,6 +95,7 @@ fn sum_over_tree(pid: u32, counter: fn(u32) -> Option<u64>) -> Option<u64> {
     let own = counter(pid)?;
     let children =
         fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
-    let of_children = children.split(' ').filter_map(|it| sum_over_tree(it.parse().ok()?, counter));
+    let of_children =
+        children.split(' ').filter_map(|child| sum_over_tree(child.parse().ok()?, counter));
     Some(of_children.fold(own, u64::wrapping_add))
 }

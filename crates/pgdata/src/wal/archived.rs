@@ -27,7 +27,9 @@ fn segment_in(file: &Path, segment_size: u64) -> Option<Position> {
 /// The segments that PostgreSQL keeps until they are archived.
 pub fn waiting(data_dir: &Path, segment_size: u64) -> Result<Vec<Position>, FileError> {
     let statuses = entries(&data_dir.join("pg_wal/archive_status"))?;
-    let ready = statuses.iter().filter(|file| file.extension().is_some_and(|it| it == "ready"));
+    let ready = statuses
+        .iter()
+        .filter(|file| file.extension().is_some_and(|extension| extension == "ready"));
     Ok(ready.filter_map(|file| segment_in(file, segment_size)).collect())
 }
 

@@ -74,7 +74,7 @@ pub fn link_wal_dir(postgres: &LocalPostgres) -> Result<(), FileError> {
     if std::fs::read_dir(wal_dir)
         .context("read", wal_dir)?
         .flatten()
-        .any(|it| it.file_name() != "lost+found")
+        .any(|entry| entry.file_name() != "lost+found")
     {
         return Err(std::io::Error::from(std::io::ErrorKind::DirectoryNotEmpty))
             .context("use", wal_dir);

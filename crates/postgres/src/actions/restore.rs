@@ -114,8 +114,13 @@ async fn create_standby(
     params.push("--role=replica".to_owned());
     let conninfo = from.map(|from| from.conninfo(Some("postgres"))).transpose()?;
     params.push(format!("--connstring={}", conninfo.unwrap_or_default()));
-    restored::run(install, dir, (method, &params), from.and_then(|it| it.passfile.as_deref()))
-        .await?;
+    restored::run(
+        install,
+        dir,
+        (method, &params),
+        from.and_then(|source| source.passfile.as_deref()),
+    )
+    .await?;
     let found = ControlData::read(install, dir).await?.system_identifier;
     if system.is_some_and(|wanted| wanted != found) {
         let text = format!("the method {} has restored the data of another cluster", method.name);

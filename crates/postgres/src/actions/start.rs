@@ -73,7 +73,9 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
 /// `None` if there is no `backup_label`, so that recovery begins at the latest checkpoint.
 pub(super) async fn required_wal(postgres: &LocalPostgres) -> Result<Option<Needed>, RequestError> {
     let data_dir = postgres.data_dir();
-    let Some(from) = signals::backup_start(&data_dir)?.map(|it| it.lsn) else { return Ok(None) };
+    let Some(from) = signals::backup_start(&data_dir)?.map(|position| position.lsn) else {
+        return Ok(None);
+    };
     let control = ControlData::read(postgres.install(), &data_dir).await?;
     let to = control.min_recovery_end;
     let segment_size = control.wal_segment_size;

@@ -132,10 +132,10 @@ fn stuck_session(
 ) -> Option<String> {
     let children = processes.children();
     let senders = children.walsenders();
-    let titles = children
-        .all()
-        .filter(|(it, _)| senders.contains(&it.pid) && it.title.contains(" streaming "));
-    let titles: Vec<String> = titles.map(|(it, _)| it.title.clone()).collect();
+    let titles = children.all().filter(|(process, _)| {
+        senders.contains(&process.pid) && process.title.contains(" streaming ")
+    });
+    let titles: Vec<String> = titles.map(|(process, _)| process.title.clone()).collect();
     if std::mem::replace(sent, titles) != *sent {
         *ending = Ending::new();
     }

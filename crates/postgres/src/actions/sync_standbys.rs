@@ -47,8 +47,10 @@ pub async fn set(
         // The setting was empty, perhaps because an operator changed it, and the checkpointer may have read it.
         postgres.proofs.set_sync_check_proven(0);
     }
-    let proven =
-        postgres.proofs.proven_quorum(postmaster).filter(|it| Some(it) == previous_quorum.as_ref());
+    let proven = postgres
+        .proofs
+        .proven_quorum(postmaster)
+        .filter(|quorum| Some(quorum) == previous_quorum.as_ref());
     if wal_senders::may_require_too_few(proven.as_ref(), &commit_quorum) {
         let blocked = CommitQuorum::blocked();
         if let Err(why) = put_in_force(postgres, postmaster, epoch, &blocked, &previous).await {

@@ -31,7 +31,7 @@ WHERE EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep')";
 /// Whether a WAL sender may require fewer standbys than `wanted` does. `proven` is the quorum in force, if that is known.
 pub(super) fn may_require_too_few(proven: Option<&CommitQuorum>, wanted: &CommitQuorum) -> bool {
     // No setting that marks a sender requires less than one.
-    wanted.is_meaningful() && wanted.acks > proven.map_or(1, |it| it.acks.max(1))
+    wanted.is_meaningful() && wanted.acks > proven.map_or(1, |quorum| quorum.acks.max(1))
 }
 
 /// Whether the sender's mark is not known to agree with the quorum.
@@ -46,7 +46,7 @@ fn is_outdated(sender: &Replication, quorum: &CommitQuorum) -> bool {
         _ if sender.flush.is_none() => false,
         _ => {
             (sender.sync_state != "async")
-                != standby.is_some_and(|it| quorum.standbys.contains(&it))
+                != standby.is_some_and(|standby| quorum.standbys.contains(&standby))
         }
     }
 }
@@ -63,7 +63,10 @@ pub(super) async fn until_they_use(
     let mut old: Option<Vec<i32>> = None;
     loop {
         let senders = session.probe().await?.replication;
-        let outdated = senders.iter().filter(|it| is_outdated(it, quorum)).map(|it| it.pid);
+        let outdated = senders
+            .iter()
+            .filter(|replication| is_outdated(replication, quorum))
+            .map(|replication| replication.pid);
         let outdated: Vec<i32> =
             outdated.filter(|pid| old.as_ref().is_none_or(|old| old.contains(pid))).collect();
         if outdated.is_empty() {

@@ -37,7 +37,11 @@ impl Outcomes {
             let last_at = Instant::now();
             let mut cause = why.to_string();
             clip(&mut cause);
-            Failing { first_at: earlier.map_or(last_at, |it| it.first_at), last_at, cause }
+            Failing {
+                first_at: earlier.map_or(last_at, |failing| failing.first_at),
+                last_at,
+                cause,
+            }
         };
         result.map_err(|why| all.insert(subject, failed(&why))).ok()
     }
@@ -48,8 +52,9 @@ impl Outcomes {
         if !is_running {
             all.clear();
         }
-        let lasting = all.iter().filter(|(_, it)| it.last_at - it.first_at >= REPORTED_AFTER);
-        let (subject, failing) = lasting.min_by_key(|(_, it)| it.first_at)?;
+        let lasting =
+            all.iter().filter(|(_, failing)| failing.last_at - failing.first_at >= REPORTED_AFTER);
+        let (subject, failing) = lasting.min_by_key(|(_, failing)| failing.first_at)?;
         Some(Problem::CheckFails {
             subject: (*subject).to_owned(),
             cause: Diagnostic(failing.cause.clone()),

@@ -93,9 +93,9 @@ impl ServerStatistics {
 
 impl Statistics {
     pub fn load(&self) -> Load {
-        let connections = self.server.as_ref().map(|it| Usage {
-            used: it.active + it.idle + it.idle_in_transaction,
-            limit: it.connection_limit,
+        let connections = self.server.as_ref().map(|server| Usage {
+            used: server.active + server.idle + server.idle_in_transaction,
+            limit: server.connection_limit,
         });
         let fullest =
             self.volumes.iter().map(|(_, usage)| *usage).max_by_key(|usage| usage.percent());

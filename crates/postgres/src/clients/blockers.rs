@@ -128,8 +128,9 @@ pub(super) async fn find(session: &Session) -> Result<ClientActivity, SessionErr
     let rows = session.rows(&session.repeated(&[QUEUES]).await?).await?.concat();
     let queues = rows.iter().map(Queue::of).collect::<Result<Vec<_>, _>>()?;
     let roots = roots(&queues);
-    let waiters =
-        |queues: &[&Queue]| queues.iter().flat_map(|it| &it.waiters).copied().collect::<Vec<_>>();
+    let waiters = |queues: &[&Queue]| {
+        queues.iter().flat_map(|queue| &queue.waiters).copied().collect::<Vec<_>>()
+    };
     let first = |queues: &Vec<&Queue>| waiters(queues).into_iter().take(MAX_NAMED_WAITERS);
     let rows =
         activity(session, roots.keys().copied().chain(roots.values().flat_map(first)).collect())
@@ -155,11 +156,11 @@ pub(super) async fn find(session: &Session) -> Result<ClientActivity, SessionErr
             ..found
         });
     }
-    blockers.sort_by_key(|it| Reverse((it.waiters, it.age_s)));
+    blockers.sort_by_key(|blocker| Reverse((blocker.waiters, blocker.age_s)));
     blockers.truncate(MAX_BLOCKERS);
     let query = |pid| Some((pid, rows.get(&pid)?.text(9, WHAT).ok()?.to_owned()));
     Ok(ClientActivity {
-        queries: blockers.iter().filter_map(|it| query(it.session.pid)).collect(),
+        queries: blockers.iter().filter_map(|blocker| query(blocker.session.pid)).collect(),
         clients: Clients { waiting: waiting.len() as u64, blockers, ..Clients::default() },
     })
 }
@@ -185,7 +186,7 @@ mod tests {
         ];
         let counts: Vec<(i32, usize)> = roots(&queues)
             .iter()
-            .map(|(pid, all)| (*pid, all.iter().map(|it| it.waiters.len()).sum()))
+            .map(|(pid, all)| (*pid, all.iter().map(|queue| queue.waiters.len()).sum()))
             .collect();
         assert_eq!(counts, [(1, 4), (6, 1)]);
     }

@@ -32,7 +32,8 @@ impl Configuration {
         let settings = &self.context.state().settings;
         let mut parameters = settings.parameters.clone();
         parameters.extend(self.context.member_parameters());
-        parameters.extend(settings.standby_cluster.iter().flat_map(|it| it.parameters.clone()));
+        parameters
+            .extend(settings.standby_cluster.iter().flat_map(|source| source.parameters.clone()));
         parameters
             .retain(|name, _| howdah_config::has_parameter(self.context.install().major, name));
         parameters
@@ -216,8 +217,9 @@ impl Configuration {
             return Ok(());
         }
         let target = dir.clone();
-        let saved =
-            howdah_os::spawn_blocking(move || last_valid.map(|it| it.save(&target)).transpose());
+        let saved = howdah_os::spawn_blocking(move || {
+            last_valid.map(|loaded| loaded.save(&target)).transpose()
+        });
         let paths = saved.await?.map_err(|why| RequestError::Failed(why.to_string()))?;
         let before = std::mem::replace(&mut *lock(&self.kept_certificates), paths);
         match self.rewrite_files().await {

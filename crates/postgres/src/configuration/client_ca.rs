@@ -41,7 +41,7 @@ impl Configuration {
             return Ok(());
         };
         let further: String =
-            of_user.iter().filter(|it| !of_cluster.contains(it)).cloned().collect();
+            of_user.iter().filter(|authority| !of_cluster.contains(authority)).cloned().collect();
         if further.is_empty() {
             return Ok(());
         }

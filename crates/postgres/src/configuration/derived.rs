@@ -28,7 +28,7 @@ pub struct Derived {
 impl Configuration {
     /// Whether PostgreSQL copies logical slots to the standbys.
     pub(super) fn syncs_slots(&self, configured: &BTreeMap<String, String>) -> bool {
-        let is_requested = configured.get(SYNC).is_some_and(|it| boolean(it) == Some(true));
+        let is_requested = configured.get(SYNC).is_some_and(|value| boolean(value) == Some(true));
         versions::has_slot_sync(self.context.install().major)
             && !self.context.state().is_standby_cluster()
             && (is_requested || may_have_copies(&self.context.state()))
@@ -44,12 +44,12 @@ impl Configuration {
         let wanted = configured
             .iter()
             .chain(&derived)
-            .map(|(name, it)| (name.clone(), it.clone()))
+            .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
         let major = self.context.install().major;
         let needs =
             needs::unmet(&self.context.config.postgresql.data_dir, major, &wanted).into_iter();
-        derived.extend(needs.map(|it| (it.name.to_owned(), it.value)));
+        derived.extend(needs.map(|need| (need.name.to_owned(), need.value)));
         // Behind another standby, PostgreSQL can neither advance nor drop its copies. Without feedback, vacuum invalidates them.
         if versions::has_slot_sync(major)
             && !cascade::upstreams(&self.context.state(), &self.context.config.name).is_empty()
@@ -63,7 +63,7 @@ impl Configuration {
         // With a lower `wal_level`, now or after the next start, some minor releases end the postmaster of a standby.
         let level = derived.get("wal_level").or(configured.get("wal_level"));
         let is_logical = (versions::decodes_on_demand(major)
-            || level.is_some_and(|it| it.eq_ignore_ascii_case("logical")))
+            || level.is_some_and(|level| level.eq_ignore_ascii_case("logical")))
             && self.has_logical_wal.load(Ordering::Relaxed);
         if is_logical && self.syncs_slots(configured) && !configured.contains_key(SYNC) {
             derived.insert(SYNC.to_owned(), "on".to_owned());
@@ -84,13 +84,15 @@ impl Configuration {
             && state.settings.has_slots()
             && self.syncs_slots(configured)
             && !configured.contains_key("synchronized_standby_slots");
-        let quorum = parse_sync_names(sync_names).filter(|it| applies && it.acks > 0)?;
+        let quorum = parse_sync_names(sync_names).filter(|quorum| applies && quorum.acks > 0)?;
         let slots: Vec<String> = if quorum.is_blocked() {
-            let others =
-                state.members.iter().filter(|(name, it)| *name != me && !it.tags.nostream());
+            let others = state
+                .members
+                .iter()
+                .filter(|(name, member)| *name != me && !member.tags.nostream());
             others.map(|(name, _)| slot_name(name)).collect()
         } else {
-            quorum.standbys.iter().map(|it| slot_name(&it.member)).collect()
+            quorum.standbys.iter().map(|standby| slot_name(&standby.member)).collect()
         };
         Some(slots.join(","))
     }

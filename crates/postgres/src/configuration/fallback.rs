@@ -51,7 +51,8 @@ impl Fallback {
     /// A replacement ends when its parameter is configured differently.
     fn in_force(&self, configured: &Values) -> Vec<(&String, &Replacement)> {
         let all = self.replacements.iter();
-        all.filter(|(name, it)| configured.get(*name) == it.refused.as_ref()).collect()
+        all.filter(|(name, replacement)| configured.get(*name) == replacement.refused.as_ref())
+            .collect()
     }
 
     pub fn is_unused(&self) -> bool {
@@ -123,7 +124,9 @@ impl Configuration {
     fn report_fallback(&self) {
         let configured = self.configured_parameters();
         let fallback = &mut *lock(&self.fallback);
-        fallback.replacements.retain(|name, it| configured.get(name) == it.refused.as_ref());
+        fallback
+            .replacements
+            .retain(|name, replacement| configured.get(name) == replacement.refused.as_ref());
         self.context.problems.set(Detector::EarlierParameters, fallback.problem(&configured));
     }
 

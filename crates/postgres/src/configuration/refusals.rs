@@ -44,7 +44,7 @@ impl Refused {
     /// If all `configured` lines are refused, no client could connect. As in PostgreSQL, the previous ones then stay.
     fn own_hba(&self, configured: &[String]) -> Vec<String> {
         let mut rules =
-            configured.iter().filter(|it| !it.is_empty() && !it.starts_with('#')).peekable();
+            configured.iter().filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
         let is_useless = rules.peek().is_some()
             && rules.all(|line| self.lines.contains_key(&("pg_hba", line.clone())));
         self.previous_hba.as_deref().filter(|_| is_useless).unwrap_or(configured).to_vec()
@@ -144,7 +144,7 @@ impl Configuration {
         let data_dir = self.context.data_dir();
         let configured = self.configured_parameters();
         let mut left_out: Vec<String> =
-            lock(&self.refused).parameters.iter().map(|it| it.name.clone()).collect();
+            lock(&self.refused).parameters.iter().map(|left_out| left_out.name.clone()).collect();
         if !tls::unreadable_files(&configured, &data_dir).is_empty() {
             // The trial would fail because of a file, which has a remedy of its own.
             left_out.extend(configured.into_keys().filter(|name| name.starts_with("ssl")));
@@ -193,7 +193,7 @@ impl Configuration {
             lacks_certificate && matches!(self.server.find_postmaster().await, Ok(None));
         lock(&self.refused).spare_certificate =
             self.context.config.tls.clone().filter(|_| is_stopped);
-        others.extend(needs.map(|it| (it.name, it.cause)).chain(unreadable).map(
+        others.extend(needs.map(|need| (need.name, need.cause)).chain(unreadable).map(
             |(name, cause)| Refusal {
                 place: format!("the parameter {name}"),
                 cause: Diagnostic(cause),

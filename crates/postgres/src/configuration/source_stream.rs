@@ -9,8 +9,8 @@ use howdah_pgdata::conf::settings::{SourceStream, conninfo_value};
 pub(crate) fn stream(source: &StandbyCluster, config: &Config) -> SourceStream {
     let list = |part: fn(&_) -> String| source.hosts.iter().map(part).collect::<Vec<_>>().join(",");
     let mut options = vec![
-        ("host", list(|it| it.host.clone())),
-        ("port", list(|it| it.port.to_string())),
+        ("host", list(|host| host.host.clone())),
+        ("port", list(|host| host.port.to_string())),
         ("user", config.postgresql.authentication.replication.username.clone()),
         ("passfile", passfile::path(&config.postgresql.data_dir).display().to_string()),
         // The source must not take this server for one of its own members.

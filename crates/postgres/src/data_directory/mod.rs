@@ -266,7 +266,7 @@ impl DataDirectory {
             let scan = WalScan::of(&data_dir, &control, &scan_history, newest);
             let find = || scan.disk_end_after(from, replayed.unwrap_or_default());
             let found = find();
-            let end = found.as_ref().map(|it| it.position.lsn).unwrap_or_default();
+            let end = found.as_ref().map(|disk_end| disk_end.position.lsn).unwrap_or_default();
             Ok::<_, RequestError>(if scan.complete_first_segments(from, end)? {
                 find()?
             } else {
@@ -306,7 +306,7 @@ impl DataDirectory {
 
     pub(super) fn known_segment_size(&self) -> u64 {
         Some(self.segment_size.load(Ordering::Relaxed))
-            .filter(|it| *it > 0)
+            .filter(|size| *size > 0)
             .unwrap_or(USUAL_SEGMENT_BYTES)
     }
 
@@ -322,8 +322,9 @@ impl DataDirectory {
     /// When a file in `pg_wal` was last written.
     pub fn wal_written(&self) -> Option<WallTime> {
         let files = std::fs::read_dir(self.context.data_dir().join("pg_wal")).ok()?.flatten();
-        let written = files
-            .filter_map(|file| file.metadata().ok().filter(|it| it.is_file())?.modified().ok());
+        let written = files.filter_map(|file| {
+            file.metadata().ok().filter(|metadata| metadata.is_file())?.modified().ok()
+        });
         let since_1970 = written.max()?.duration_since(std::time::UNIX_EPOCH).ok()?;
         Some(WallTime(howdah_core::millis(since_1970)))
     }

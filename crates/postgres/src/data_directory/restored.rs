@@ -196,8 +196,9 @@ pub fn keep_configuration(present: &Path, restored: &Path) -> Result<(), FileErr
     if !files::exists(&present.join("postgresql.conf"))? {
         return Ok(());
     }
-    let is_conf =
-        |file: &PathBuf| file.extension().is_some_and(|it| it == "conf") && file.is_file();
+    let is_conf = |file: &PathBuf| {
+        file.extension().is_some_and(|extension| extension == "conf") && file.is_file()
+    };
     for dir in ["", "conf.d"].into_iter().filter(|dir| present.join(dir).is_dir()) {
         let to = restored.join(dir);
         fs::create_dir_all(&to).context("create", &to)?;

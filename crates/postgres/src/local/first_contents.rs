@@ -106,8 +106,8 @@ async fn run(
         .env("PGDATABASE", database)
         .env("POSTGRES_USER", user)
         .env("POSTGRES_DB", database);
-    let shell = password.iter().fold(shell, |shell, it| {
-        shell.env("POSTGRES_PASSWORD", it.reveal()).env("PGPASSWORD", it.reveal())
+    let shell = password.iter().fold(shell, |shell, secret| {
+        shell.env("POSTGRES_PASSWORD", secret.reveal()).env("PGPASSWORD", secret.reveal())
     });
     run_scripts(shell, dir).await
 }
@@ -179,13 +179,13 @@ async fn run_scripts(shell: Tool, dir: &Path) -> Result<(), RequestError> {
     let mut name = dir.display().to_string();
     let mut skipped: Vec<String> = entries(dir)?
         .iter()
-        .filter(|it| is_script(it))
-        .map(|it| it.display().to_string())
+        .filter(|path| is_script(path))
+        .map(|path| path.display().to_string())
         .collect();
     let log = |line: &str| match line.strip_prefix(RUNNING) {
         Some(script) => {
             script.clone_into(&mut name);
-            skipped.retain(|it| Path::new(it) != Path::new(script));
+            skipped.retain(|other| Path::new(other) != Path::new(script));
             tracing::info!("running {name}");
         }
         None => tracing::info!(line, "{name}"),

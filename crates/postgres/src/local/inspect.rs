@@ -197,7 +197,7 @@ impl LocalPostgres {
             was_writable: control.state.is_of_primary() && !has_backup_label,
             damage: if running { None } else { self.diagnosis.damage().await },
             is_provisional: flushed.is_some(),
-            missing_tablespace: missing.map(|it| it.display().to_string()),
+            missing_tablespace: missing.map(|path| path.display().to_string()),
         })
     }
 

@@ -242,7 +242,7 @@ impl Probes {
         let is_reported = since
             .is_some_and(|at| now.since(at) >= self.context.timings().replay_blocked)
             && self.context.state().restrictions(&self.context.config.name).permit_leading();
-        let named = blocker.filter(|_| is_reported).map(|it| Diagnostic(it.to_string()));
+        let named = blocker.filter(|_| is_reported).map(|session| Diagnostic(session.to_string()));
         self.context.problems.set(Detector::ReplayBlocked, named.map(Problem::ReplayBlocked));
         Ok(since.is_some())
     }
@@ -314,8 +314,11 @@ impl Probes {
             flushed: probe.flush_lsn,
             is_delayed: (follows || !probe.has_apply_delay).then_some(probe.has_apply_delay),
             last_replayed: probe.last_replayed,
-            upstream: probe.wal_receiver.as_ref().and_then(|it| {
-                Some(SourceHost { host: it.host.clone()?, port: it.port?.try_into().ok()? })
+            upstream: probe.wal_receiver.as_ref().and_then(|receiver| {
+                Some(SourceHost {
+                    host: receiver.host.clone()?,
+                    port: receiver.port?.try_into().ok()?,
+                })
             }),
             replication: probe.replication.clone(),
             logical_slots: self.slots.slots_left_behind(probe),
@@ -390,7 +393,7 @@ impl Probes {
         let mut seen = self.status_from(&session.probe().await?);
         let end = seen.received;
         let has_left =
-            |seen: &ServerStatus| seen.standbys.values().max().is_none_or(|it| *it >= end);
+            |seen: &ServerStatus| seen.standbys.values().max().is_none_or(|lsn| *lsn >= end);
         while seen.in_recovery || confirmed(&seen) < Some(end) || !has_left(&seen) {
             if boot_now().since(began) >= limit {
                 return Ok(false);

@@ -40,12 +40,13 @@ struct Sample {
 
 /// How far enough synchronous standbys have flushed the WAL; `None` if too few are streaming.
 pub(super) fn confirmed(seen: &ServerStatus) -> Option<Lsn> {
-    let Some(quorum) = seen.commit_quorum.as_ref().filter(|it| it.acks > 0 && !seen.in_recovery)
+    let Some(quorum) =
+        seen.commit_quorum.as_ref().filter(|quorum| quorum.acks > 0 && !seen.in_recovery)
     else {
         return Some(seen.received);
     };
     let mut flushed: Vec<Lsn> =
-        quorum.standbys.iter().filter_map(|it| seen.standbys.get(it)).copied().collect();
+        quorum.standbys.iter().filter_map(|standby| seen.standbys.get(standby)).copied().collect();
     flushed.sort_unstable();
     flushed.into_iter().rev().nth(quorum.acks - 1)
 }
@@ -53,13 +54,13 @@ pub(super) fn confirmed(seen: &ServerStatus) -> Option<Lsn> {
 fn cause(seen: &ServerStatus) -> OutageCause {
     let standbys = seen.commit_quorum.iter().flat_map(|quorum| &quorum.standbys);
     let names = |is_meant: &dyn Fn(Option<&Lsn>) -> bool| -> Vec<MemberName> {
-        let meant = standbys.clone().filter(|it| is_meant(seen.standbys.get(*it)));
+        let meant = standbys.clone().filter(|standby| is_meant(seen.standbys.get(*standby)));
         meant.map(|standby| standby.member.clone()).collect()
     };
     match confirmed(seen) {
         None => OutageCause::StandbysMissing(names(&|flushed| flushed.is_none())),
         Some(end) => {
-            OutageCause::StandbysSilent(names(&|flushed| flushed.is_none_or(|it| *it <= end)))
+            OutageCause::StandbysSilent(names(&|flushed| flushed.is_none_or(|lsn| *lsn <= end)))
         }
     }
 }
@@ -80,14 +81,17 @@ impl WriteEvidence {
         };
         if seen.in_recovery && last.end < sample.end {
             // The receiver is gone if the primary has closed the connection. A commit has the primary's time.
-            let received =
-                probe.wal_receiver.as_ref().and_then(|it| it.last_message).or(probe.last_replayed);
+            let received = probe
+                .wal_receiver
+                .as_ref()
+                .and_then(|receiver| receiver.last_message)
+                .or(probe.last_replayed);
             let age = received.map_or(Duration::ZERO, |at| probe.now.since(at));
             self.wal_received = Some((now - age).max(last.at));
         }
         let is_stuck = sample
             .confirmed
-            .is_none_or(|it| it < last.end && last.confirmed.is_some_and(|old| it <= old));
+            .is_none_or(|lsn| lsn < last.end && last.confirmed.is_some_and(|old| lsn <= old));
         if !is_stuck {
             (self.waiting, self.progress_after) = (None, last.at);
         }

@@ -59,14 +59,23 @@ impl ArchiveWatch {
             false => session.rows(&session.repeated(&[ARCHIVER]).await?).await?.concat().pop(),
         };
         let Some((oldest, row)) = waiting.first().zip(row) else {
-            postgres.checks.statistics.send_modify(|it| it.unarchived = Unarchived::default());
+            postgres
+                .checks
+                .statistics
+                .send_modify(|statistics| statistics.unarchived = Unarchived::default());
             return Ok(None);
         };
-        let age =
-            oldest.metadata().and_then(|it| it.modified()).ok().and_then(|at| at.elapsed().ok());
+        let age = oldest
+            .metadata()
+            .and_then(|metadata| metadata.modified())
+            .ok()
+            .and_then(|at| at.elapsed().ok());
         let files = waiting.len() as u64;
         let seconds = age.unwrap_or_default().as_secs();
-        postgres.checks.statistics.send_modify(|it| it.unarchived = Unarchived { files, seconds });
+        postgres
+            .checks
+            .statistics
+            .send_modify(|statistics| statistics.unarchived = Unarchived { files, seconds });
         let (_, since) = self.0.insert(
             known.filter(|(file, _)| file == oldest).unwrap_or((oldest.clone(), Instant::now())),
         );

@@ -27,7 +27,8 @@ pub(crate) async fn report(postgres: &LocalPostgres, has_new_failure: bool) {
         let problems = &postgres.context.problems;
         let of_backups =
             [Detector::DamagedPages, Detector::SecondStore(Box::new(Detector::DamagedPages))];
-        let is_damaged = problem.is_some() || of_backups.into_iter().any(|it| problems.has(it));
+        let is_damaged =
+            problem.is_some() || of_backups.into_iter().any(|detector| problems.has(detector));
         postgres.checks.update_findings(|findings| findings.set(Unfit::DamagedPages, is_damaged));
         problems.set(Detector::Checksums, problem);
     }

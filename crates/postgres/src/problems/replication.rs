@@ -81,7 +81,7 @@ pub(super) async fn check_retained_wal(
         postgres.context.problems.set(Detector::SlotLost, None);
     }
     let age =
-        |position: Option<Lsn>| position.map_or(Duration::ZERO, |it| postgres.probes.wal_age(it));
+        |position: Option<Lsn>| position.map_or(Duration::ZERO, |lsn| postgres.probes.wal_age(lsn));
     let behind = probe.slots.iter().filter(|slot| !slot.active || age(slot.restart) >= SLOT_BEHIND);
     let retained = behind.filter_map(|slot| {
         Some((probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?), slot))
@@ -128,7 +128,7 @@ pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Pr
     let state = postgres.state();
     let of_leader = state
         .held()
-        .and_then(|it| postgres.context.cluster.copied_slots(&it.holder))
+        .and_then(|record| postgres.context.cluster.copied_slots(&record.holder))
         .unwrap_or_default();
     let is_copy = |slot: &Slot| {
         let is_permanent = state.settings.slots.contains_key(&slot.name)

@@ -40,8 +40,9 @@ impl Settings {
         session: &Session,
         is_primary: bool,
     ) -> Result<(), RequestError> {
-        let changed =
-            |name| postgres.data_dir().join(name).metadata().and_then(|it| it.modified()).ok();
+        let changed = |name| {
+            postgres.data_dir().join(name).metadata().and_then(|metadata| metadata.modified()).ok()
+        };
         let writes = postgres.configuration.write_count();
         let of_server = session.row(&session.repeated(&[VERSION]).await?).await?;
         let version = (of_server, FILES.map(changed), writes);
@@ -49,7 +50,9 @@ impl Settings {
             .0
             .as_ref()
             .is_some_and(|(known, at)| *known == version && at.elapsed() < LONGEST_PAUSE);
-        if !is_known || DETECTORS.into_iter().any(|it| postgres.context.problems.has(it)) {
+        if !is_known
+            || DETECTORS.into_iter().any(|detector| postgres.context.problems.has(detector))
+        {
             let is_complete = check_all(postgres, session, is_primary).await;
             self.0 = is_complete.then(|| (version, Instant::now()));
         }

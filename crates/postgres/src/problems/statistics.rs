@@ -52,12 +52,13 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
                 read.as_ref().is_some_and(|(server, _)| server.databases_with_new_failure > 0);
             super::damage::report(postgres, has_new_failure).await;
             let pause = if read.is_some() { INTERVAL } else { RETRY_PAUSE };
-            postgres.checks.statistics.send_modify(|it| {
-                it.read_at = read.as_ref().map(|(_, at)| *at).or(it.read_at);
-                let sync_ms =
-                    read.as_ref().and_then(|(server, _)| server.sync_ms_since(it.server.as_ref()));
-                it.last_sync_ms = sync_ms.or(it.last_sync_ms);
-                it.server = read.map(|(server, _)| server);
+            postgres.checks.statistics.send_modify(|statistics| {
+                statistics.read_at = read.as_ref().map(|(_, at)| *at).or(statistics.read_at);
+                let sync_ms = read
+                    .as_ref()
+                    .and_then(|(server, _)| server.sync_ms_since(statistics.server.as_ref()));
+                statistics.last_sync_ms = sync_ms.or(statistics.last_sync_ms);
+                statistics.server = read.map(|(server, _)| server);
             });
             tokio::time::sleep(pause).await;
         }
@@ -65,13 +66,13 @@ pub(crate) async fn watch(postgres: &LocalPostgres) {
     let sizes = async {
         loop {
             tokio::time::sleep(RETRY_PAUSE).await;
-            if postgres.checks.with_statistics(|it| it.server.is_some()) {
+            if postgres.checks.with_statistics(|statistics| statistics.server.is_some()) {
                 let sizes = read_sizes(postgres).await;
                 let sizes = postgres.checks.outcomes.note("the sizes of the databases", sizes);
                 postgres
                     .checks
                     .statistics
-                    .send_modify(|it| it.databases = sizes.unwrap_or_default());
+                    .send_modify(|statistics| statistics.databases = sizes.unwrap_or_default());
                 tokio::time::sleep(SIZES_INTERVAL).await;
             }
         }

@@ -90,8 +90,10 @@ impl TlsWatch {
             None => {
                 let listen = postgres.context.config.postgresql.listen_hosts.join(",");
                 let port = postgres.context.config.postgresql.port;
-                let asking =
-                    move || presented(&listen, port).map(|it| (difference(&it, &path), it));
+                let asking = move || {
+                    presented(&listen, port)
+                        .map(|certificate| (difference(&certificate, &path), certificate))
+                };
                 let answer = howdah_os::spawn_blocking(asking).await?;
                 let (cause, presented) =
                     answer.map_err(|why| RequestError::Unknown(why.to_string()))?;

@@ -64,14 +64,17 @@ fn scan(data_dir: &Path, major: u32, known: &Directories) -> Directories {
     let tablespaces = entries(&data_dir.join("pg_tblspc")).unwrap_or_default();
     let parents = tablespaces.iter().flat_map(|dir| version_dirs(dir, major).unwrap_or_default());
     let dirs =
-        parents.chain([data_dir.join("base")]).flat_map(|it| entries(&it).unwrap_or_default());
+        parents.chain([data_dir.join("base")]).flat_map(|path| entries(&path).unwrap_or_default());
     let examine = |dir: PathBuf| {
-        let changed = dir.metadata().and_then(|it| it.modified()).ok();
+        let changed = dir.metadata().and_then(|metadata| metadata.modified()).ok();
         let count = || {
             let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-            files.filter(|it| it.file_name().as_encoded_bytes().ends_with(b"_init")).count()
+            files.filter(|entry| entry.file_name().as_encoded_bytes().ends_with(b"_init")).count()
         };
-        let count = known.get(&dir).filter(|(at, _)| *at == changed).map_or_else(count, |it| it.1);
+        let count = known
+            .get(&dir)
+            .filter(|(at, _)| *at == changed)
+            .map_or_else(count, |counted| counted.1);
         (dir, (changed, count))
     };
     dirs.map(examine).collect()

@@ -42,7 +42,8 @@ pub(super) async fn check(postgres: &LocalPostgres) {
     };
     if let Ok((found, missing)) = howdah_os::spawn_blocking(find).await {
         if let Ok(location) = missing {
-            let problem = location.map(|it| Problem::MissingTablespace(it.display().to_string()));
+            let problem =
+                location.map(|path| Problem::MissingTablespace(path.display().to_string()));
             postgres.context.problems.set(Detector::MissingTablespace, problem);
         }
         postgres.context.problems.set(Detector::TablespaceVolume, found.tablespace);
@@ -60,7 +61,7 @@ pub(super) async fn check(postgres: &LocalPostgres) {
             .context
             .problems
             .set(Detector::RoomForCopy, lacks_room.then_some(Problem::NoRoomForCopy));
-        postgres.checks.statistics.send_modify(|it| it.volumes = found.usage);
+        postgres.checks.statistics.send_modify(|statistics| statistics.volumes = found.usage);
     }
 }
 
@@ -135,14 +136,15 @@ impl VolumeProblems {
         let mut tablespaces: Vec<_> =
             links.filter_map(|(link, _)| link.canonicalize().ok()).collect();
         tablespaces.retain(|dir| device(dir) != device(existing));
-        let fullest = tablespaces.iter().filter_map(|dir| usage(dir)).max_by_key(|it| it.percent());
+        let fullest =
+            tablespaces.iter().filter_map(|dir| usage(dir)).max_by_key(|usage| usage.percent());
         let own = paths.into_iter().filter_map(|(kind, path)| Some((kind, usage(path?)?)));
         Self {
             data,
             wal,
             raft,
             tablespace: tablespaces.iter().find_map(|dir| tablespace_volume(dir)),
-            usage: own.chain(fullest.map(|it| (Volume::Tablespace, it))).collect(),
+            usage: own.chain(fullest.map(|usage| (Volume::Tablespace, usage))).collect(),
             room_bytes: room_in(tablespaces.into_iter().chain([existing.to_owned()])),
             permissions: permissions(data_dir),
             lost_wal: (saved_wal::total_size(data_dir) > MUCH_LOST_WAL_BYTES).then(|| {
@@ -197,7 +199,7 @@ fn is_read_only_after_error(mountinfo: &str, device: u64) -> bool {
     let number = format!("{}:{}", major(device), minor(device));
     let of_device = mountinfo.lines().filter(|line| line.split(' ').nth(2) == Some(&number));
     let mut options =
-        of_device.filter_map(|line| line.rsplit(' ').next()).flat_map(|it| it.split(','));
+        of_device.filter_map(|line| line.rsplit(' ').next()).flat_map(|options| options.split(','));
     options.any(|option| option == "emergency_ro")
 }
 

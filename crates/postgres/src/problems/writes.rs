@@ -51,8 +51,9 @@ pub(super) async fn wraparound(session: &Session) -> Result<Option<Problem>, Req
         return Ok(None);
     }
     let held = session.rows(OBSTACLE).await?.into_iter().flatten().next();
-    let held = held
-        .filter(|row| !is_multixact && row.value::<u64>(2, "an age").is_ok_and(|it| it > age / 2));
+    let held = held.filter(|row| {
+        !is_multixact && row.value::<u64>(2, "an age").is_ok_and(|own_age| own_age > age / 2)
+    });
     let held_by = match &held {
         None => None,
         Some(row) => Some(match row.text(0, "a kind")? {

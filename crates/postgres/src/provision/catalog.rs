@@ -29,14 +29,17 @@ pub(super) async fn read(
         let stored: Option<String> = get(&row, 3, "its password")?;
         let mut password = None;
         if let Some((wanted, stored)) =
-            wanted.roles.get(&name).and_then(|it| it.password.clone()).zip(stored)
+            wanted.roles.get(&name).and_then(|role| role.password.clone()).zip(stored)
         {
             // The agent has only one thread for its tasks.
             let check = move || is_stored_as(&wanted, &stored).then_some(wanted);
             password = howdah_os::spawn_blocking(check).await.ok().flatten();
         }
         let role = Role {
-            attributes: flags.filter(|(_, is_on)| *is_on).map(|(it, _)| it.0.to_owned()).collect(),
+            attributes: flags
+                .filter(|(_, is_on)| *is_on)
+                .map(|(attribute, _)| attribute.0.to_owned())
+                .collect(),
             connection_limit: get::<i32>(&row, 2, "its limit")?.try_into().ok(),
             in_roles: get::<Vec<String>>(&row, 4, "its groups")?.into_iter().collect(),
             password,
@@ -45,7 +48,8 @@ pub(super) async fn read(
     }
     for row in session.query(DATABASES, &[]).await? {
         let name: String = get(&row, 0, "a database")?;
-        let is_needed = wanted.databases.get(&name).is_some_and(|it| !it.extensions.is_empty());
+        let is_needed =
+            wanted.databases.get(&name).is_some_and(|database| !database.extensions.is_empty());
         let database = Database {
             owner: get(&row, 1, "its owner")?,
             encoding: get(&row, 2, "its encoding")?,
@@ -85,6 +89,8 @@ pub async fn export(postgres: &LocalPostgres, reserved: &[&str]) -> Result<Objec
         database.extensions = extensions(postgres, name).await?;
         database.extensions.remove("plpgsql");
     }
-    objects.databases.retain(|name, it| name != "postgres" || !it.extensions.is_empty());
+    objects
+        .databases
+        .retain(|name, database| name != "postgres" || !database.extensions.is_empty());
     Ok(objects)
 }

@@ -229,7 +229,8 @@ fn statement(change: &Change, wanted: &Objects) -> String {
         }
         Change::SetPassword(role) => {
             let password = wanted.roles.get(role).and_then(|role| role.password.as_ref());
-            let value = password.map_or("NULL".to_owned(), |it| literal(&verifier(it).0));
+            let value =
+                password.map_or("NULL".to_owned(), |password| literal(&verifier(password).0));
             format!("ALTER ROLE {} PASSWORD {value}", quoted(role))
         }
         Change::Grant { role, group } => format!("GRANT {} TO {}", quoted(group), quoted(role)),
@@ -274,8 +275,8 @@ mod tests {
     #[test]
     fn encodings_and_locales_are_compared_by_their_meaning() {
         let database = |encoding: &str, locale: &str| Database {
-            encoding: Some(encoding.to_owned()).filter(|it| !it.is_empty()),
-            locale: Some(locale.to_owned()).filter(|it| !it.is_empty()),
+            encoding: Some(encoding.to_owned()).filter(|name| !name.is_empty()),
+            locale: Some(locale.to_owned()).filter(|name| !name.is_empty()),
             ..Database::default()
         };
         let existing = database("UTF8", "en_US.utf8");

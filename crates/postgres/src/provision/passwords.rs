@@ -32,7 +32,7 @@ fn matches(verifier: &str, password: &Password) -> Option<bool> {
     let (parameters, keys) = verifier.strip_prefix("SCRAM-SHA-256$")?.split_once('$')?;
     let (iterations, salt) = parameters.split_once(':')?;
     let iterations =
-        iterations.parse::<NonZeroU32>().ok().filter(|it| it.get() <= MAX_ITERATIONS)?;
+        iterations.parse::<NonZeroU32>().ok().filter(|count| count.get() <= MAX_ITERATIONS)?;
     let salt = STANDARD.decode(salt).ok()?;
     let server_key = STANDARD.decode(keys.split_once(':')?.1).ok()?;
     let normalized = stringprep::saslprep(&password.0).unwrap_or(password.0.as_str().into());

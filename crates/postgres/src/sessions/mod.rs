@@ -153,7 +153,9 @@ impl Sessions {
     /// The session of the regular checks, which stays open, because a new one would have to load the catalogs again. The probes
     /// have their own: a check can wait for a lock or a disk.
     pub(crate) async fn for_checks(&self, limit: Duration) -> Result<Session, SessionError> {
-        if let Some(session) = lock(&self.check_session).clone().filter(|it| !it.is_closed()) {
+        if let Some(session) =
+            lock(&self.check_session).clone().filter(|session| !session.is_closed())
+        {
             return Ok(session);
         }
         let session = self.session(limit).await?;
@@ -173,7 +175,8 @@ impl Sessions {
     /// does. PostgreSQL waits 5 s for the other sessions.
     pub(crate) async fn make_way(&self) -> Result<(), SessionError> {
         let mut open = [&self.kept_session, &self.check_session].into_iter();
-        let session = open.find_map(|kept| lock(kept).clone().filter(|it| !it.is_closed()));
+        let session =
+            open.find_map(|kept| lock(kept).clone().filter(|session| !session.is_closed()));
         let Some(session) = session else { return Ok(()) };
         for query in [CONCERNS_A_DATABASE, DATABASE_IS_LOCKED] {
             if !session.row(&session.repeated(&[query]).await?).await?.flag(0, "a database")? {

@@ -71,7 +71,7 @@ impl Slots {
 
     pub(crate) fn lacks_logical_slot(&self, probe: &Probe) -> bool {
         let copied = self.copied_slots(probe);
-        self.definitions().iter().any(|it| !copied.contains(&it.name))
+        self.definitions().iter().any(|definition| !copied.contains(&definition.name))
     }
 
     /// On a standby, creates, advances and drops the copies. This can take minutes.
@@ -101,8 +101,11 @@ impl Slots {
             let is_same = slot.failover || state.settings.slots.contains_key(&slot.name);
             !slot.physical && !slot.synced && is_same && of_leader.contains(&slot.name)
         };
-        let drops =
-            probe.slots.iter().filter(is_in_the_way).map(|it| SlotChange::Drop(it.name.clone()));
+        let drops = probe
+            .slots
+            .iter()
+            .filter(is_in_the_way)
+            .map(|slot| SlotChange::Drop(slot.name.clone()));
         slots::change(session, &drops.collect::<Vec<_>>()).await
     }
 
@@ -133,7 +136,8 @@ impl Slots {
         if !probe.in_recovery {
             return Ok(());
         }
-        let Some(target) = self.leaders_slots(probe).and_then(|mut it| it.remove(&slot.name))
+        let Some(target) =
+            self.leaders_slots(probe).and_then(|mut positions| positions.remove(&slot.name))
         else {
             return Ok(());
         };
@@ -156,7 +160,11 @@ impl Slots {
         let of_leader =
             state.held().and_then(|record| self.context.cluster.copied_slots(&record.holder));
         of_leader.is_some_and(|as_defined| as_defined.contains(&own.name))
-            && state.settings.slots.get(&own.name).is_some_and(|it| difference(own, it).is_some())
+            && state
+                .settings
+                .slots
+                .get(&own.name)
+                .is_some_and(|slot| difference(own, slot).is_some())
     }
 
     /// Returns `false` if the copy can never be advanced.

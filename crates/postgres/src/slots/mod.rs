@@ -50,7 +50,8 @@ impl Slots {
             return Ok(());
         }
         let wanted = slots::wanted(&state, &self.context.config.name);
-        if let Some(slot) = probe.slots.iter().find(|it| wanted.contains(&it.name) && it.is_lost())
+        if let Some(slot) =
+            probe.slots.iter().find(|slot| wanted.contains(&slot.name) && slot.is_lost())
         {
             self.context
                 .problems
@@ -81,7 +82,8 @@ impl Slots {
 
     pub(super) fn slots_left_behind(&self, probe: &Probe) -> Vec<String> {
         let copied = self.copied_slots(probe);
-        let is_left = |it: &&Slot| !it.physical && it.is_usable() && !copied.contains(&it.name);
+        let is_left =
+            |slot: &&Slot| !slot.physical && slot.is_usable() && !copied.contains(&slot.name);
         probe.slots.iter().filter(is_left).map(|slot| slot.name.clone()).take(NAMED_SLOTS).collect()
     }
 
@@ -100,7 +102,7 @@ impl Slots {
                 slots::retains(slot, needed, self.data.known_segment_size())
                     && slots::wanted(&state, me).contains(&slot.name)
             }
-            defined => defined.is_some_and(|it| difference(slot, it).is_none()),
+            defined => defined.is_some_and(|defined| difference(slot, defined).is_none()),
         };
         let usable = probe.slots.iter().filter(|slot| slot.is_usable());
         usable.filter(is_copied).map(|slot| slot.name.clone()).collect()
@@ -138,7 +140,7 @@ impl Slots {
                 && !slots::has_copies(&state, me)
         };
         changes.extend(
-            probe.slots.iter().filter(is_surplus).map(|it| SlotChange::Drop(it.name.clone())),
+            probe.slots.iter().filter(is_surplus).map(|slot| SlotChange::Drop(slot.name.clone())),
         );
         slots::change(session, &changes).await
     }

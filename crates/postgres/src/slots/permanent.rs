@@ -77,7 +77,7 @@ impl Slots {
         let mut problem = None;
         for name in state.settings_history.slots_to_drop(&self.context.config.name) {
             if find(&session.probe().await?, name)
-                .is_some_and(|it| self.is_another_slot(&state, it))
+                .is_some_and(|slot| self.is_another_slot(&state, slot))
             {
                 self.record_slot(&state, name, false);
                 continue;
@@ -110,7 +110,8 @@ impl Slots {
         else {
             return true;
         };
-        let leader = state.held().map(|record| &record.holder).filter(|it| !left_on.contains(*it));
+        let leader =
+            state.held().map(|record| &record.holder).filter(|name| !left_on.contains(*name));
         let of_leader =
             leader.and_then(|name| self.context.cluster.copied_slots(name)).unwrap_or_default();
         difference(slot, definition).is_some() || slot.synced && of_leader.contains(&slot.name)
@@ -141,7 +142,7 @@ impl Slots {
     /// Called before a primary admits clients, because no consumer must be disconnected then.
     pub(crate) async fn adopt_slots(&self, left_behind: &[String]) -> Result<(), RequestError> {
         let state = self.context.state();
-        if left_behind.iter().any(|it| state.settings.slots.contains_key(it)) {
+        if left_behind.iter().any(|name| state.settings.slots.contains_key(name)) {
             let session = self.sessions.session(LIMIT).await?;
             let probe = session.probe().await?;
             if !probe.in_recovery {
@@ -221,8 +222,11 @@ impl Slots {
     ) -> Result<Option<Problem>, RequestError> {
         let name = &slot.name;
         if let Some(found) = find(probe, name) {
-            let fits =
-                state.settings.slots.get(name).is_some_and(|it| difference(found, it).is_none());
+            let fits = state
+                .settings
+                .slots
+                .get(name)
+                .is_some_and(|slot| difference(found, slot).is_none());
             self.record_slot(state, name, fits && found.confirmed.is_some());
             return Ok(None);
         }

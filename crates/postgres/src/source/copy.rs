@@ -54,7 +54,7 @@ pub async fn copy(postgres: &LocalPostgres, from: &MemberName) -> Result<Answer,
     let slot = match leads {
         true => source.slot.clone(),
         false => {
-            Some(slot_name(&config.name)).filter(|it| slots::wanted(&state, from).contains(it))
+            Some(slot_name(&config.name)).filter(|slot| slots::wanted(&state, from).contains(slot))
         }
     };
     rebuild::link_wal_dir(postgres)?;

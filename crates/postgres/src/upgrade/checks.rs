@@ -108,7 +108,7 @@ impl Findings {
         let judge = Judge { bin_dir: &new.bin_dir, user: &postgres.context.os_user };
         let mut words = new.version.split_whitespace();
         self.version = words
-            .find(|it| it.starts_with(|c: char| c.is_ascii_digit()))
+            .find(|word| word.starts_with(|c: char| c.is_ascii_digit()))
             .unwrap_or_default()
             .to_owned();
         let lacks =
@@ -127,16 +127,19 @@ impl Findings {
             further.map(|dir| Path::new(dir).join("extension")).chain(dir.clone()).collect();
         let mut lacks_extension = false;
         for (name, databases) in &needs.extensions {
-            let Some(control) =
-                dirs.iter().map(|dir| dir.join(format!("{name}.control"))).find(|it| it.is_file())
+            let Some(control) = dirs
+                .iter()
+                .map(|dir| dir.join(format!("{name}.control")))
+                .find(|path| path.is_file())
             else {
                 self.missing.push(lacks(format!("the extension {name}")) + ", or drop it");
                 lacks_extension = true;
                 continue;
             };
             let newest = values_in(&control)?.remove("default_version");
-            for (database, _) in
-                databases.iter().filter(|(_, it)| newest.as_ref().is_some_and(|new| new != *it))
+            for (database, _) in databases
+                .iter()
+                .filter(|(_, version)| newest.as_ref().is_some_and(|new| new != *version))
             {
                 self.updates.entry(database.clone()).or_default().push(name.clone());
             }
@@ -161,7 +164,7 @@ impl Findings {
         let of_functions = needs
             .libraries
             .iter()
-            .filter(|it| !lacks_extension && !judge.has_library(it, &all, &data_dir));
+            .filter(|library| !lacks_extension && !judge.has_library(library, &all, &data_dir));
         self.missing.extend(of_functions.map(|library| lacks(format!("the library {library}"))));
 
         for one in judge.refused_values(&all).map_err(failed)? {
@@ -187,7 +190,7 @@ impl Findings {
             }
         }
         let name = "max_active_replication_origins";
-        let limit = all.get(name).and_then(|it| it.parse().ok()).unwrap_or(ORIGINS);
+        let limit = all.get(name).and_then(|value| value.parse().ok()).unwrap_or(ORIGINS);
         if versions::limits_origins(to) && needs.origins > limit {
             self.refused.push(format!(
                 "{name} is too low; run `howdah edit-config -p {name}={}`",
@@ -256,8 +259,9 @@ fn parameters(
 /// Some distributions have `pg_config` only in a package for developers.
 fn extension_dir(install: &Install) -> Option<PathBuf> {
     let printed = install.tool("pg_config").arg("--sharedir").output();
-    let printed =
-        printed.ok().map(|it| PathBuf::from(String::from_utf8_lossy(&it.stdout).trim_end()));
+    let printed = printed
+        .ok()
+        .map(|output| PathBuf::from(String::from_utf8_lossy(&output.stdout).trim_end()));
     let program = install.postgres().canonicalize().ok()?;
     let prefix = program.parent()?.parent()?;
     let usual = ["share", "share/postgresql", "share/pgsql"].map(|dir| prefix.join(dir));
@@ -284,7 +288,7 @@ fn can_clone(dir: &Path) -> bool {
             .arg("--reflink=always")
             .args([&from, &to])
             .output()
-            .is_ok_and(|it| it.status.success());
+            .is_ok_and(|output| output.status.success());
     for path in [from, to] {
         // PostgreSQL and its programs ignore a file with this prefix.
         let _ = fs::remove_file(path);

@@ -76,7 +76,8 @@ pub async fn stop(
 ) -> Result<Option<String>, RequestError> {
     let state = postgres.state();
     let timings = postgres.timings();
-    let needs_wal = |name: &_| state.members.get(name).is_some_and(|it| it.tags.permit_linking());
+    let needs_wal =
+        |name: &_| state.members.get(name).is_some_and(|member| member.tags.permit_linking());
     let mut dispensable = stop::other_walsenders(&session, needs_wal).await?;
     let sql = "SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active";
     let rows = session.rows(sql).await?.concat();
@@ -106,7 +107,7 @@ pub async fn convert(
     id: u64,
     old_end: Lsn,
 ) -> Result<Bundle, RequestError> {
-    let prepared = postgres.upgrade.prepared.lock().await.take_if(|it| it.id == id);
+    let prepared = postgres.upgrade.prepared.lock().await.take_if(|prepared| prepared.id == id);
     let Prepared { shop, relations, .. } =
         prepared.ok_or_else(|| failed("the upgrade was not prepared"))?;
     if shop.source.uses_archiver && super::obstacles::unarchived(&postgres.data_dir())? > 0 {

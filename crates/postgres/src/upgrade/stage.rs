@@ -62,9 +62,9 @@ pub async fn last_checkpoint(postgres: &LocalPostgres) -> Result<Option<Position
 pub async fn link(postgres: &LocalPostgres, id: u64) -> Result<(), RequestError> {
     let state = postgres.state();
     let me = &postgres.context.config.name;
-    let attempt = state.upgrades.attempt.as_ref().filter(|it| it.id == id);
+    let attempt = state.upgrades.attempt.as_ref().filter(|attempt| attempt.id == id);
     let (attempt, bundle) = attempt
-        .and_then(|it| Some((it, it.bundle.as_ref()?)))
+        .and_then(|attempt| Some((attempt, attempt.bundle.as_ref()?)))
         .ok_or_else(|| failed("the upgrade has ended"))?;
     let install = postgres.context.programs.find(attempt.plan.to).map_err(failed)?;
     let hash = bundle.hash.clone();

@@ -34,7 +34,7 @@ pub async fn analyze(postgres: &LocalPostgres) -> Result<Option<Problem>, Reques
             let Err(why) = session.execute(&format!("ANALYZE {table}")).await else { continue };
             match &why {
                 SessionError::Statement { code, .. }
-                    if PASSING.iter().any(|it| code.starts_with(it)) =>
+                    if PASSING.iter().any(|class| code.starts_with(class)) =>
                 {
                     passing = Some(why)
                 }

@@ -14,7 +14,7 @@ pub(crate) const FILE: &str = "howdah_upgrade_files";
 const DIRS: [&str; 5] = ["base", "global", "pg_tblspc", "pg_xact", "pg_multixact"];
 
 fn size_of(path: &Path) -> Option<u64> {
-    std::fs::metadata(path).ok().map(|it| it.len())
+    std::fs::metadata(path).ok().map(|metadata| metadata.len())
 }
 
 /// The server must be stopped.

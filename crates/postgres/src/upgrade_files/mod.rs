@@ -138,7 +138,7 @@ pub(crate) fn rewind_would_delete_old_data(data_dir: &Path) -> bool {
     let tablespaces = tablespace_links(data_dir)
         .unwrap_or_default()
         .into_iter()
-        .map(|(_, it)| Place::of_tablespace(it));
+        .map(|(_, path)| Place::of_tablespace(path));
     let has_old = |place: Place| place.stays && place.stage(Stage::Previous).exists();
     tablespaces.chain([layout.data]).chain(layout.wal).any(has_old)
 }

@@ -89,7 +89,7 @@ impl Skeleton<'_> {
                 }
             } else if fork.is_empty() {
                 let inode = fs::File::create(&target)
-                    .and_then(|it| it.metadata())
+                    .and_then(|file| file.metadata())
                     .context("create", &target)?
                     .ino();
                 placeholders.insert(inode, path.to_owned());

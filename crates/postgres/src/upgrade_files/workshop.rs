@@ -71,7 +71,7 @@ pub(crate) struct Workshop {
 pub(crate) fn unusable_path(data_dir: &Path) -> Result<Option<String>, FileError> {
     let paths = [data_dir.to_owned(), Place::of(data_dir)?.stage(Stage::Workshop)];
     let is_special = |c: char| c.is_control() || "\"'`$\\,".contains(c);
-    Ok(paths.iter().find(|path| path.to_str().is_none_or(|it| it.contains(is_special))).map(|path| {
+    Ok(paths.iter().find(|path| path.to_str().is_none_or(|text| text.contains(is_special))).map(|path| {
         format!("pg_upgrade cannot use the path {}; move the data to one without quotes, commas, $ and \\", path.display())
     }))
 }
@@ -263,7 +263,7 @@ fn reports(dir: &Path) -> Vec<String> {
             let is_error = |line: &str| {
                 ["pg_restore: error", "pg_restore: from TOC", "pg_dump: error", "psql:", "FATAL:"]
                     .iter()
-                    .any(|it| line.contains(it))
+                    .any(|mark| line.contains(mark))
                     // After an error, pg_upgrade stops its servers.
                     && !line.contains("due to administrator command")
             };
@@ -285,12 +285,16 @@ pub(crate) fn cause(output: &str, reports: &[String]) -> Option<String> {
     last.retain(|line| {
         !["pg_upgrade_output.d", "Failure, exiting", "*failure*", "the probable cause"]
             .iter()
-            .any(|it| line.contains(it))
+            .any(|mark| line.contains(mark))
     });
     let advice =
         last.iter().rev().flat_map(|line| line.split_whitespace()).collect::<Vec<_>>().join(" ");
-    let parts: Vec<&str> =
-        reports.iter().map(String::as_str).chain([&*advice]).filter(|it| !it.is_empty()).collect();
+    let parts: Vec<&str> = reports
+        .iter()
+        .map(String::as_str)
+        .chain([&*advice])
+        .filter(|text| !text.is_empty())
+        .collect();
     (!parts.is_empty()).then(|| parts.join(" | "))
 }
 

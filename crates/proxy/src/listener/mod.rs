@@ -318,12 +318,18 @@ impl Listener {
     ) -> Option<Target> {
         let sessions = self.sessions();
         // A new leader has no gate while sessions with the previous one are ending.
-        let usable = || candidates.iter().filter(|it| routing.gate(&it.name).is_some());
-        let rank = |it: &Candidate| (avoid.contains(&it.name), it.distance);
-        let best = usable().min_by_key(|it| {
-            (rank(it), sessions.count_on(&it.name), self.order.hash_one(&it.name))
+        let usable =
+            || candidates.iter().filter(|candidate| routing.gate(&candidate.name).is_some());
+        let rank = |candidate: &Candidate| (avoid.contains(&candidate.name), candidate.distance);
+        let best = usable().min_by_key(|candidate| {
+            (
+                rank(candidate),
+                sessions.count_on(&candidate.name),
+                self.order.hash_one(&candidate.name),
+            )
         });
-        let named = |name: &MemberName| usable().chain(lagging).find(|it| it.name == *name);
+        let named =
+            |name: &MemberName| usable().chain(lagging).find(|candidate| candidate.name == *name);
         let fitness = |name: &MemberName| match named(name) {
             Some(it) if !lagging.contains(it) && Some(rank(it)) == best.map(rank) => {
                 Fitness::Preferred
@@ -341,10 +347,14 @@ impl Listener {
     /// The addresses to which this port forwards cancel requests.
     pub fn addresses(&self) -> Vec<String> {
         let routing = self.routing.borrow();
-        let standbys = routing.routes.any.iter().filter(|it| {
-            self.kind != Kind::Write && Some(&it.address) != routing.primary_address.as_ref()
+        let standbys = routing.routes.any.iter().filter(|candidate| {
+            self.kind != Kind::Write && Some(&candidate.address) != routing.primary_address.as_ref()
         });
-        standbys.map(|it| &it.address).chain(&routing.primary_address).cloned().collect()
+        standbys
+            .map(|candidate| &candidate.address)
+            .chain(&routing.primary_address)
+            .cloned()
+            .collect()
     }
 
     pub fn sessions(&self) -> MutexGuard<'_, Sessions> {

@@ -26,7 +26,10 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
     };
     for (name, task) in [("backup", BACKUP), ("drill", Task::Drill)] {
         let last = |is_ok: bool| {
-            backups.results_of(&task).find(|it| it.result.is_ok() == is_ok).map(|it| it.at)
+            backups
+                .results_of(&task)
+                .find(|ended| ended.result.is_ok() == is_ok)
+                .map(|ended| ended.at)
         };
         time(
             &format!("{name}_last_success"),
@@ -43,25 +46,25 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
     time(
         "wal_archive_last",
         "When the last segment was archived",
-        archive.map(|it| it.archived_at),
+        archive.map(|archive| archive.archived_at),
     );
     time(
         "recoverable_since",
         "Earliest time that can be restored",
-        archive.and_then(|it| it.recoverable_since),
+        archive.and_then(|archive| archive.recoverable_since),
     );
     gauge(
         "howdah_wal_archive_pending_files",
         "Complete segments that are not archived yet",
         view.waiting_segments() as f64,
     );
-    let has_gap = archive.is_some_and(|it| it.gap.is_some());
+    let has_gap = archive.is_some_and(|archive| archive.gap.is_some());
     gauge(
         "howdah_wal_archive_gap",
         "1 if the archive has a gap after the last full backup",
         f64::from(u8::from(has_gap)),
     );
-    let recovery_ms = match backups.last_success(&Task::Drill).map(|it| &it.result) {
+    let recovery_ms = match backups.last_success(&Task::Drill).map(|ended| &ended.result) {
         Some(Ok(Done::Drilled { recovery_ms, .. })) => *recovery_ms,
         _ => 0,
     };
@@ -70,7 +73,7 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "Duration of the recovery in the last drill that has succeeded",
         recovery_ms as f64 / 1000.0,
     );
-    let stored = match backups.last_success(&BACKUP).map(|it| &it.result) {
+    let stored = match backups.last_success(&BACKUP).map(|ended| &ended.result) {
         Some(Ok(Done::BackedUp { stored_bytes, .. })) if is_configured => {
             Some(*stored_bytes as f64)
         }

@@ -25,8 +25,8 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>, report: &Clust
         "state",
         [(situation.name(), 1.0)],
     );
-    let levels =
-        Level::ALL.map(|it| (it.name(), f64::from(u8::from(it == situation.level(report)))));
+    let levels = Level::ALL
+        .map(|level| (level.name(), f64::from(u8::from(level == situation.level(report)))));
     page.labeled(
         "howdah_level",
         "1 for the level of the summary, 0 for the others",
@@ -37,17 +37,18 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>, report: &Clust
     page.gauge("howdah_members", "Number of members with PostgreSQL", report.members.len() as f64);
     // Without a leader that this member hears from, it cannot know who could replace it.
     let has_leader = view.leader().is_some_and(|leader| view.recent_status(leader).is_some());
-    let candidates = report.candidates.as_ref().filter(|_| has_leader).map(|it| it.len() as f64);
+    let candidates =
+        report.candidates.as_ref().filter(|_| has_leader).map(|candidates| candidates.len() as f64);
     page.optional("howdah_failover_candidates", "Members that could take over now", candidates);
     let help = "1 if the witness can be reached";
-    page.member_gauge("howdah_witness_up", help, &report.witnesses, |it| {
-        Some(u64::from(it.state.is_up()))
+    page.member_gauge("howdah_witness_up", help, &report.witnesses, |member| {
+        Some(u64::from(member.state.is_up()))
     });
     let help = "Silence of the leader after which an early election opens";
     page.optional(
         "howdah_failover_after_seconds",
         help,
-        view.failover_after().map(|it| it.as_secs_f64()),
+        view.failover_after().map(|delay| delay.as_secs_f64()),
     );
     problems(page, report);
     journal(page, view);
@@ -81,19 +82,19 @@ fn journal(page: &mut Page<'_>, view: &ClusterView<'_>) {
     page.optional(
         "howdah_last_outage_seconds",
         "Duration of the last outage",
-        last.map(|it| it.duration_ms as f64 / 1000.0),
+        last.map(|outage| outage.duration_ms as f64 / 1000.0),
     );
     page.optional(
         "howdah_last_outage_end_timestamp_seconds",
         "End of the last outage",
-        last.map(|it| seconds(it.ended())),
+        last.map(|outage| seconds(outage.ended())),
     );
     let mut drills = |metric: &str, help: &str, has_passed: bool, value: fn(&Drill) -> f64| {
         let last = |kind: DrillKind| {
             let drill = journal
                 .drills
                 .iter()
-                .rfind(|it| it.kind == kind && it.failure.is_none() == has_passed);
+                .rfind(|drill| drill.kind == kind && drill.failure.is_none() == has_passed);
             Some((kind.name(), value(drill?)))
         };
         page.labeled(metric, help, "drill", DrillKind::ALL.into_iter().filter_map(last));
@@ -102,19 +103,19 @@ fn journal(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "howdah_leader_drill_last_success_timestamp_seconds",
         "Beginning of the last drill that has passed",
         true,
-        |it| seconds(it.began),
+        |drill| seconds(drill.began),
     );
     drills(
         "howdah_leader_drill_last_failure_timestamp_seconds",
         "Beginning of the last drill that has failed",
         false,
-        |it| seconds(it.began),
+        |drill| seconds(drill.began),
     );
     drills(
         "howdah_leader_drill_outage_seconds",
         "Outage in the last drill that has passed",
         true,
-        |it| it.outage_ms as f64 / 1000.0,
+        |drill| drill.outage_ms as f64 / 1000.0,
     );
 }
 
@@ -152,7 +153,7 @@ fn sites(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "site",
         all.map(is_active),
     );
-    let lag = |site| (site, view.site_lag(site).map_or(f64::INFINITY, |it| it.as_secs_f64()));
+    let lag = |site| (site, view.site_lag(site).map_or(f64::INFINITY, |lag| lag.as_secs_f64()));
     let help = "Age of the oldest commit that no member of the site has; infinite if none gets WAL";
     page.labeled("howdah_site_lag_seconds", help, "site", view.passive_sites().map(lag));
 }

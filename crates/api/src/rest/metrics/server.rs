@@ -12,19 +12,19 @@ type Value = fn(&ServerStatistics) -> u64;
 /// Name, help text, and value. The values of metrics in seconds are in milliseconds.
 #[rustfmt::skip]
 const SINGLE: [(&str, &str, Value); 13] = [
-    ("howdah_postgres_connections_limit", "Connections that are available to clients", |it| it.connection_limit),
-    ("howdah_postgres_checksum_failures_total", "Reads of pages with an invalid checksum", |it| it.checksum_failures),
-    ("howdah_postgres_deadlocks_total", "Deadlocks", |it| it.deadlocks),
-    ("howdah_postgres_temp_bytes_total", "Data that queries have written to temporary files", |it| it.temp_bytes),
-    ("howdah_postgres_rows_returned_total", "Rows and index entries that scans have returned", |it| it.rows_returned),
-    ("howdah_postgres_longest_query_seconds", "Age of the oldest running query of a client", |it| it.longest_query_ms),
-    ("howdah_postgres_longest_transaction_seconds", "Age of the oldest transaction of a client", |it| it.longest_transaction_ms),
-    ("howdah_postgres_lock_waiters", "Sessions that wait for a lock", |it| it.lock_waiters),
-    ("howdah_postgres_xid_age", "Age of the oldest unfrozen transaction ID", |it| it.xid_age),
-    ("howdah_postgres_multixact_age", "Age of the oldest multixact ID", |it| it.multixact_age),
-    ("howdah_wal_archived_total", "Files that archive_command has archived", |it| it.archived),
-    ("howdah_wal_archive_failures_total", "Failures of archive_command", |it| it.archive_failures),
-    ("howdah_wal_directory_bytes", "Size of the files in pg_wal", |it| it.wal_bytes),
+    ("howdah_postgres_connections_limit", "Connections that are available to clients", |server| server.connection_limit),
+    ("howdah_postgres_checksum_failures_total", "Reads of pages with an invalid checksum", |server| server.checksum_failures),
+    ("howdah_postgres_deadlocks_total", "Deadlocks", |server| server.deadlocks),
+    ("howdah_postgres_temp_bytes_total", "Data that queries have written to temporary files", |server| server.temp_bytes),
+    ("howdah_postgres_rows_returned_total", "Rows and index entries that scans have returned", |server| server.rows_returned),
+    ("howdah_postgres_longest_query_seconds", "Age of the oldest running query of a client", |server| server.longest_query_ms),
+    ("howdah_postgres_longest_transaction_seconds", "Age of the oldest transaction of a client", |server| server.longest_transaction_ms),
+    ("howdah_postgres_lock_waiters", "Sessions that wait for a lock", |server| server.lock_waiters),
+    ("howdah_postgres_xid_age", "Age of the oldest unfrozen transaction ID", |server| server.xid_age),
+    ("howdah_postgres_multixact_age", "Age of the oldest multixact ID", |server| server.multixact_age),
+    ("howdah_wal_archived_total", "Files that archive_command has archived", |server| server.archived),
+    ("howdah_wal_archive_failures_total", "Failures of archive_command", |server| server.archive_failures),
+    ("howdah_wal_directory_bytes", "Size of the files in pg_wal", |server| server.wal_bytes),
 ];
 
 /// Name, help text, label, and its values.
@@ -33,13 +33,13 @@ type Labeled = (&'static str, &'static str, &'static str, &'static [(&'static st
 #[rustfmt::skip]
 const LABELED: [Labeled; 4] = [
     ("howdah_postgres_connections", "Connections of clients", "state",
-        &[("active", |it| it.active), ("idle", |it| it.idle), ("idle_in_transaction", |it| it.idle_in_transaction)]),
+        &[("active", |server| server.active), ("idle", |server| server.idle), ("idle_in_transaction", |server| server.idle_in_transaction)]),
     ("howdah_postgres_transactions_total", "Transactions in all databases", "outcome",
-        &[("commit", |it| it.commits), ("rollback", |it| it.rollbacks)]),
+        &[("commit", |server| server.commits), ("rollback", |server| server.rollbacks)]),
     ("howdah_checkpoints_total", "Checkpoints", "kind",
-        &[("timed", |it| it.timed_checkpoints), ("requested", |it| it.requested_checkpoints)]),
+        &[("timed", |server| server.timed_checkpoints), ("requested", |server| server.requested_checkpoints)]),
     ("howdah_checkpoint_seconds_total", "Time spent in checkpoints", "phase",
-        &[("write", |it| it.checkpoint_write_ms), ("sync", |it| it.checkpoint_sync_ms)]),
+        &[("write", |server| server.checkpoint_write_ms), ("sync", |server| server.checkpoint_sync_ms)]),
 ];
 
 pub(super) fn render(page: &mut Page<'_>, statistics: &Statistics, is_running: bool) {
@@ -48,24 +48,24 @@ pub(super) fn render(page: &mut Page<'_>, statistics: &Statistics, is_running: b
         value as f64 / if metric.contains("_seconds") { 1000.0 } else { 1.0 }
     };
     for (metric, help, value) in SINGLE {
-        page.optional(metric, help, server.map(|it| scaled(metric, value(it))));
+        page.optional(metric, help, server.map(|server| scaled(metric, value(server))));
     }
     for (metric, help, label, values) in LABELED {
         let samples =
             values.iter().filter_map(|(text, value)| Some((*text, scaled(metric, value(server?)))));
         page.labeled(metric, help, label, samples);
     }
-    let slots = || server.iter().flat_map(|it| &it.slots);
-    let retained = slots().filter_map(|it| Some((&*it.name, it.retained_bytes? as f64)));
+    let slots = || server.iter().flat_map(|server| &server.slots);
+    let retained = slots().filter_map(|slot| Some((&*slot.name, slot.retained_bytes? as f64)));
     page.labeled(
         "howdah_slot_retained_bytes",
         "WAL that the replication slot retains",
         "slot",
         retained,
     );
-    let active = slots().map(|it| (&*it.name, f64::from(u8::from(it.is_active))));
+    let active = slots().map(|slot| (&*slot.name, f64::from(u8::from(slot.is_active))));
     page.labeled("howdah_slot_active", "1 if the replication slot is in use", "slot", active);
-    let delays = slots().filter_map(|it| Some((&*it.name, it.delay?.as_secs() as f64)));
+    let delays = slots().filter_map(|slot| Some((&*slot.name, slot.delay?.as_secs() as f64)));
     page.labeled(
         "howdah_slot_delay_seconds",
         "Age of the oldest WAL that the slot's consumer has not confirmed",
@@ -76,12 +76,12 @@ pub(super) fn render(page: &mut Page<'_>, statistics: &Statistics, is_running: b
     page.optional(
         "howdah_wal_unarchived_files",
         "Files that are not archived",
-        unarchived.map(|it| it.files as f64),
+        unarchived.map(|unarchived| unarchived.files as f64),
     );
     page.optional(
         "howdah_wal_unarchived_seconds",
         "Age of the oldest file that is not archived",
-        unarchived.map(|it| it.seconds as f64),
+        unarchived.map(|unarchived| unarchived.seconds as f64),
     );
     let sizes = statistics.databases.iter().map(|(name, bytes)| (&**name, *bytes as f64));
     page.labeled("howdah_database_size_bytes", "Size of the database", "database", sizes);
@@ -92,19 +92,19 @@ pub(super) fn render(page: &mut Page<'_>, statistics: &Statistics, is_running: b
         statistics.read_at.map(seconds),
     );
     let volumes = |bytes: fn(Usage) -> u64| {
-        statistics.volumes.iter().map(move |(it, usage)| (name(*it), bytes(*usage) as f64))
+        statistics.volumes.iter().map(move |(volume, usage)| (name(*volume), bytes(*usage) as f64))
     };
     page.labeled(
         "howdah_volume_size_bytes",
         "Size of the volume, without the space reserved for root",
         "volume",
-        volumes(|it| it.limit),
+        volumes(|usage| usage.limit),
     );
     page.labeled(
         "howdah_volume_free_bytes",
         "Free space of the volume",
         "volume",
-        volumes(|it| it.limit - it.used),
+        volumes(|usage| usage.limit - usage.used),
     );
 }
 

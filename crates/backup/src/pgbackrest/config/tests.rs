@@ -61,7 +61,10 @@ fn each_kind_of_store_gets_its_options() {
     ] {
         let text = local(dir.path(), &lines).unwrap().render("s").unwrap();
         let name = expected.split_inclusive('=').next().unwrap();
-        assert_eq!(text.lines().filter(|it| it.starts_with(name)).collect::<Vec<_>>(), [expected]);
+        assert_eq!(
+            text.lines().filter(|line| line.starts_with(name)).collect::<Vec<_>>(),
+            [expected]
+        );
     }
 }
 

@@ -61,7 +61,8 @@ impl Apply<'_> {
                 self.global.output,
                 &format!("waiting for {name}; start Howdah there if it is not running"),
             )?;
-            while !self.reach().await?.status.any_member(name).is_some_and(|it| it.is_ready) {
+            while !self.reach().await?.status.any_member(name).is_some_and(|member| member.is_ready)
+            {
                 if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                     return Err(Failure::Refused(format!(
                         "{name} is not ready after {} s, so nothing else was changed; see `howdah list`, and run this \

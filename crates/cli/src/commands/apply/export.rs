@@ -47,6 +47,8 @@ pub(super) async fn run(global: &Global, file: Option<&Path>) -> Result<u8, Fail
     };
     // Parameters can contain keys.
     let opened = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(file);
-    opened.and_then(|mut it| it.write_all(text.as_bytes())).map_err(Failure::io(file.display()))?;
+    opened
+        .and_then(|mut file| file.write_all(text.as_bytes()))
+        .map_err(Failure::io(file.display()))?;
     Ok(DONE)
 }

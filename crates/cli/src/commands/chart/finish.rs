@@ -21,7 +21,8 @@ impl Job {
     pub(super) async fn finish(&self) -> Result<(), Failure> {
         let release = &self.release;
         // `prepare` has done this, unless the cluster was down.
-        let no_leader = |it: &ClusterReport| it.leader.is_none().then(|| it.reason.to_string());
+        let no_leader =
+            |report: &ClusterReport| report.leader.is_none().then(|| report.reason.to_string());
         self.resize(&self.wait(no_leader).await?).await?;
         self.wait(|status| release.awaited(status, &release.servers, !release.supervised)).await?;
         if let Some(witness) = &release.witness {
@@ -57,7 +58,7 @@ impl Job {
     ) -> Result<ClusterReport, Failure> {
         let mut last = String::new();
         loop {
-            let why = match client::reach(&self.endpoints).await.map(|it| it.status) {
+            let why = match client::reach(&self.endpoints).await.map(|reached| reached.status) {
                 Ok(status) if !status.voters.has_quorum => "there is no majority".to_owned(),
                 Ok(status) => match obstacle(&status) {
                     Some(why) => why,

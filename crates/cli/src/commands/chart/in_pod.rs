@@ -46,7 +46,9 @@ pub(super) async fn leave(global: &Global, dir: &Path, mounted: &Release) -> Res
     let began = Instant::now();
     let endpoints = client::endpoints(global)?;
     let is_member = async || {
-        client::reach(&endpoints).await.is_ok_and(|it| it.status.any_member(&me).is_some())
+        client::reach(&endpoints)
+            .await
+            .is_ok_and(|reached| reached.status.any_member(&me).is_some())
     };
     while began.elapsed() < REMOVAL_LIMIT && is_member().await {
         sleep(PAUSE).await;

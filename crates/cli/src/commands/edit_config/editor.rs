@@ -40,7 +40,7 @@ pub(super) async fn run(global: &Global, args: &ReviewArgs) -> Result<u8, Failur
 fn open_editor(file: &Path) -> Result<(), Failure> {
     let named = ["VISUAL", "EDITOR"]
         .into_iter()
-        .find_map(|name| std::env::var(name).ok().filter(|it| !it.is_empty()));
+        .find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()));
     let editor = named.unwrap_or_else(|| "vi".to_owned());
     // The variable can contain options.
     let status =

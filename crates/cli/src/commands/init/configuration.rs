@@ -56,7 +56,7 @@ pub(super) fn configurations(
     tail += if members.len() >= 3 && args.members.len() >= 2 { "quorum\n" } else { "off\n" };
     tail += HBA;
     tail.extend(INITIAL_HBA.map(|line| format!("        - {line}\n")));
-    tail.extend(source.map(|it| it.settings));
+    tail.extend(source.map(|source| source.settings));
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
 

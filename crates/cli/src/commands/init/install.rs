@@ -86,7 +86,7 @@ impl Installation {
             steps.push(format!("[ ! -f {main} ] || mv {main} {main}.unused"));
             steps.push(format!("[ ! -f {start} ] || echo disabled >{start}"));
         }
-        written.extend(self.backups.iter().map(PathBuf::from).filter(|it| it.is_absolute()));
+        written.extend(self.backups.iter().map(PathBuf::from).filter(|path| path.is_absolute()));
         let lines: Vec<String> = drop_in(&written).iter().map(|line| quoted(line)).collect();
         if !lines.is_empty() {
             steps.push(format!("mkdir -p {DROP_INS}"));
@@ -130,7 +130,7 @@ fn drop_in(dirs: &[PathBuf]) -> Vec<String> {
 /// The quoted directory of the configuration, if this can be the data directory of one of Debian's clusters.
 fn debian_config_dir(dir: &Path) -> Option<String> {
     let cluster =
-        dir.strip_prefix("/var/lib/postgresql").ok().filter(|it| it.iter().count() == 2)?;
+        dir.strip_prefix("/var/lib/postgresql").ok().filter(|path| path.iter().count() == 2)?;
     Some(quoted(&Path::new("/etc/postgresql").join(cluster).display().to_string()))
 }
 

@@ -26,7 +26,7 @@ pub(super) fn without_slot(args: &InitArgs) -> Option<String> {
 /// `None` without `--standby-of`.
 pub(super) fn of(args: &InitArgs) -> Result<Option<Source>, Failure> {
     let Some(user) = &args.standby_user else { return Ok(None) };
-    let password = std::env::var(PASSWORD).ok().filter(|it| !it.is_empty());
+    let password = std::env::var(PASSWORD).ok().filter(|password| !password.is_empty());
     let password = password
         .ok_or_else(|| usage(format!("set the variable {PASSWORD} to the password of {user}")))?;
     let mut hosts = Vec::new();

@@ -100,7 +100,7 @@ impl NewMember {
         let address = document["raft"]["self_addr"].as_str().unwrap_or_default();
         if let Some(other) = status
             .all_members()
-            .find(|it| it.control_address == address && it.name.0 != member.name)
+            .find(|known| known.control_address == address && known.name.0 != member.name)
         {
             return Err(refused(format!(
                 "{} has the address {address}; each member needs its own",
@@ -191,7 +191,7 @@ fn cluster_dir(global: &Global, args: &FileArgs, scope: &str) -> Result<PathBuf,
         .keys
         .as_deref()
         .and_then(Path::parent)
-        .filter(|it| !it.as_os_str().is_empty())
+        .filter(|path| !path.as_os_str().is_empty())
         .filter(has_ca);
     let dir = args.dir.as_deref().or(of_keys).unwrap_or(Path::new(scope));
     if dir.is_dir() {
@@ -215,8 +215,10 @@ fn template(
         return Ok(file_of(like).unwrap_or_else(|| like.into()));
     }
     let own = status.any_member(&member.name).and_then(|_| file_of(&member.name));
-    let of_servers = status.members.iter().filter_map(|it| file_of(it.name.as_str()));
-    let newest = || of_servers.max_by_key(|file| file.metadata().and_then(|it| it.modified()).ok());
+    let of_servers = status.members.iter().filter_map(|member| file_of(member.name.as_str()));
+    let newest = || {
+        of_servers.max_by_key(|file| file.metadata().and_then(|metadata| metadata.modified()).ok())
+    };
     own.or_else(newest).ok_or_else(|| {
         refused(format!(
             "{} contains no member's {CONFIG}; name one with --like FILE",
@@ -239,7 +241,7 @@ fn read(file: &Path) -> Result<Value, Failure> {
 }
 
 pub(super) fn host_of(address: &str) -> String {
-    HostPort::parse(address).map(|it| it.host).unwrap_or_default()
+    HostPort::parse(address).map(|address| address.host).unwrap_or_default()
 }
 
 /// Turns the configuration of another member, or of this member's old machine, into that of the new machine.
@@ -254,12 +256,15 @@ fn adapt(document: &mut Value, member: &MemberArg, status: &ClusterReport, args:
             document["tags"][tag] = json!(value);
         }
     }
-    let others = status.all_members().filter(|it| it.name.0 != member.name);
-    document["raft"]["partner_addrs"] = others.map(|it| json!(it.control_address)).collect();
+    let others = status.all_members().filter(|known| known.name.0 != member.name);
+    document["raft"]["partner_addrs"] =
+        others.map(|member| json!(member.control_address)).collect();
     remove(document, "/raft", "members");
     remove(document, "/backup", "bootstrap");
-    for (pointer, listens) in
-        CONNECT.map(|it| (it, false)).into_iter().chain(LISTEN.map(|it| (it, true)))
+    for (pointer, listens) in CONNECT
+        .map(|pointer| (pointer, false))
+        .into_iter()
+        .chain(LISTEN.map(|pointer| (pointer, true)))
     {
         if let Some(Value::String(address)) = document.pointer_mut(pointer) {
             *address = moved(address, &member.host, listens);

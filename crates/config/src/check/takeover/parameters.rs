@@ -105,7 +105,9 @@ pub(crate) fn differences<'a>(config: &Config, running: &'a Running) -> Vec<Diff
             return None;
         }
         let cause = match own.map(|(_, by)| *by) {
-            _ if configured.get(name).is_some_and(|it| is_same(name, it, new)) => Cause::Requested,
+            _ if configured.get(name).is_some_and(|value| is_same(name, value, new)) => {
+                Cause::Requested
+            }
             _ if ["port", "listen_addresses"].contains(&name.as_str()) => Cause::Requested,
             None if now.source != "command line" => Cause::Requested,
             by if !configured.contains_key(name) && can_keep(name, now, by, running) => {
@@ -125,8 +127,8 @@ fn can_keep(name: &str, now: &Parameter, by: Option<SetBy>, running: &Running) -
         _ if name.starts_with("ssl") => is_on("ssl"),
         // Howdah reads the server's log, and nothing else would limit its size.
         _ if name.starts_with("log") && by.is_some() => is_on("logging_collector"),
-        _ if let Some((_, least)) = AT_LEAST.iter().find(|(it, _)| *it == name) => {
-            now.value.parse().is_ok_and(|it: u32| it > *least)
+        _ if let Some((_, least)) = AT_LEAST.iter().find(|(known, _)| *known == name) => {
+            now.value.parse().is_ok_and(|number: u32| number > *least)
         }
         "wal_level" => now.value == "logical",
         "synchronous_commit" if now.value == "remote_apply" => true,
@@ -140,11 +142,11 @@ pub(super) fn findings(config: &Config, running: &Running) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut of_howdah = Vec::new();
     for Difference { name, now, new, cause } in differences(config, running) {
-        let [old, new] = [&now.value, &new].map(|it| shown_parameter(name, it));
+        let [old, new] = [&now.value, &new].map(|value| shown_parameter(name, value));
         let key = format!("postgresql.parameters.{name}");
         let what = format!("changes from `{old}` to `{new}`");
         let remedy = format!("unless this is intended, set it to `{old}`");
-        match running.slots.iter().find(|it| it.plugin.is_some() && name == "wal_level") {
+        match running.slots.iter().find(|slot| slot.plugin.is_some() && name == "wal_level") {
             Some(slot) => {
                 let what = format!("is `{new}`, but the logical slot {} needs `{old}`", slot.name);
                 found.push(config.finding(
@@ -157,7 +159,7 @@ pub(super) fn findings(config: &Config, running: &Running) -> Vec<Finding> {
             None => found.push(config.warning(&key, &what, &remedy)),
         }
     }
-    let is_set = |name| running.value(name).is_some_and(|it| !it.is_empty());
+    let is_set = |name| running.value(name).is_some_and(|value| !value.is_empty());
     let is_async =
         config.bootstrap.settings.synchronous_mode == howdah_core::cluster::sync::choose::Mode::Off;
     if is_set("synchronous_standby_names") && is_async {

@@ -13,7 +13,7 @@ fn a_patch_changes_only_its_keys_and_null_restores_the_default() {
     let second =
         patched(&first, "{ttl: null, postgresql: {parameters: {WORK_MEM: null}}}").unwrap();
     let keys: Vec<String> =
-        changes(&first, &second.settings).into_iter().map(|it| it.key).collect();
+        changes(&first, &second.settings).into_iter().map(|change| change.key).collect();
     assert_eq!(keys, ["postgresql.parameters.work_mem", "ttl"]);
     assert_eq!((first.ttl_ms, second.settings.ttl_ms), (20_000, 5000));
     assert_eq!(second.settings.parameters["log_file_mode"], "0640");
@@ -64,7 +64,7 @@ fn mistakes_name_their_key() {
 #[test]
 fn keys_of_patroni_cause_a_warning_only_when_they_are_sent() {
     let first = patched(&Settings::default(), "{ttl: 30, loop_wait: 10}").unwrap();
-    let keys: Vec<&str> = first.warnings.iter().map(|it| it.key.as_str()).collect();
+    let keys: Vec<&str> = first.warnings.iter().map(|finding| finding.key.as_str()).collect();
     assert_eq!(keys, ["ttl", "loop_wait"]);
     assert_eq!(patched(&first.settings, "{synchronous_mode: quorum}").unwrap().warnings, []);
 }

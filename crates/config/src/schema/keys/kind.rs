@@ -55,7 +55,8 @@ impl Kind {
                 format!("at most {max} letters, digits, dashes, underscores and dots")
             }
             Self::Choice(words) => {
-                let all: Vec<&str> = words.iter().filter_map(|it| it.split('|').next()).collect();
+                let all: Vec<&str> =
+                    words.iter().filter_map(|word| word.split('|').next()).collect();
                 let (last, others) = all.split_last().unwrap_or((&"", &[]));
                 format!("{} or {last}", others.join(", "))
             }

@@ -164,7 +164,8 @@ pub(crate) fn advice(path: &str) -> Option<Advice> {
         WITHOUT_EFFECT.iter().find(|(known, _)| *known == path).map(|(_, advice)| *advice)
     };
     // Patroni accepts the keys of `postgresql` among the cluster-wide ones, too.
-    find(path).or_else(|| find(path.strip_prefix("bootstrap.dcs.").filter(|it| it.contains('.'))?))
+    find(path)
+        .or_else(|| find(path.strip_prefix("bootstrap.dcs.").filter(|rest| rest.contains('.'))?))
 }
 
 /// Returns the key in the table that a variable sets, or a key in a section of the table.

@@ -120,9 +120,9 @@ pub(super) fn meaning(value: &str, row: &Row) -> Option<String> {
     match row.kind {
         Kind::Text => None,
         Kind::Bool | Kind::Enum => {
-            Some(boolean(value).map_or(value.to_ascii_lowercase(), |it| it.to_string()))
+            Some(boolean(value).map_or(value.to_ascii_lowercase(), |is_on| is_on.to_string()))
         }
-        Kind::Integer | Kind::Real => number(value, row).map(|it| it.to_string()),
+        Kind::Integer | Kind::Real => number(value, row).map(|number| number.to_string()),
     }
 }
 

@@ -71,12 +71,12 @@ impl Section<'_> {
     /// Reads a size in a key whose default is not a size.
     pub(crate) fn size(&self, key: &str) -> Option<u64> {
         u64::from_scalar(self.parse(key, Kind::Size, &self.text(key)?)?)
-            .map(|it| self.resolved(key, it))
+            .map(|bytes| self.resolved(key, bytes))
     }
 
     fn parse(&self, key: &str, kind: Kind, text: &str) -> Option<Scalar> {
         // Earlier versions have accepted this, so a member can be called `on`.
-        let is_boolean = self.node(key).is_some_and(|it| matches!(it.value, Value::Bool(_)));
+        let is_boolean = self.node(key).is_some_and(|node| matches!(node.value, Value::Bool(_)));
         if is_boolean && matches!(kind, Kind::Name(_) | Kind::Command | Kind::Text("name")) {
             self.fail_check(
                 key,
@@ -126,8 +126,9 @@ impl Section<'_> {
 
     /// Returns the first spelling of the word.
     fn word(&self, key: &str, words: &'static [&'static str], text: &str) -> Option<String> {
-        let is_meant =
-            |word: &&&str| word.split('|').any(|it| text.trim().eq_ignore_ascii_case(it));
+        let is_meant = |word: &&&str| {
+            word.split('|').any(|spelling| text.trim().eq_ignore_ascii_case(spelling))
+        };
         let found = words.iter().find(is_meant);
         if found.is_none() {
             let remedy = format!("write {}", Kind::Choice(words).range());
@@ -140,7 +141,7 @@ impl Section<'_> {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         // A variable that is not set was reported already.
         let is_reported = text.contains("${")
-            && self.report.errors.borrow().iter().any(|it| it.key == self.path(key));
+            && self.report.errors.borrow().iter().any(|finding| finding.key == self.path(key));
         if !is_reported && (!text.chars().all(is_plain) || text.len() > max) {
             let remedy = format!("use {}", Kind::Name(max).range());
             self.error(key, format!("invalid name `{text}`"), &remedy);

@@ -61,7 +61,7 @@ pub(super) fn read(backup: &Section<'_>) -> BTreeMap<String, Secret> {
                 "has no effect",
                 "remove it; to read a bucket as it was at that time, use `--store-as-of`",
             );
-        } else if is_other_store || RESERVED.iter().any(|it| name.starts_with(it)) {
+        } else if is_other_store || RESERVED.iter().any(|prefix| name.starts_with(prefix)) {
             section.error(key, "is controlled by Howdah", "remove it");
         } else if value.is_empty() || value.contains(char::is_control) || value.trim() != value {
             section.error(key, "has no valid value", "write one line, without outer spaces");

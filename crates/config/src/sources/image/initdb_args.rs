@@ -35,7 +35,8 @@ fn split(word: &str) -> Option<(&str, Option<&str>)> {
             long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value))),
         );
     }
-    let with_rest =
-        |(short, name)| Some((name, Some(word.strip_prefix(short)?).filter(|it| !it.is_empty())));
+    let with_rest = |(short, name)| {
+        Some((name, Some(word.strip_prefix(short)?).filter(|rest| !rest.is_empty())))
+    };
     SHORT_OPTIONS.into_iter().find_map(with_rest)
 }

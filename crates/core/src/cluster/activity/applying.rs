@@ -53,8 +53,8 @@ impl Stage {
     /// The next stage that members of this feature level know.
     pub fn successor(&self, level: u32) -> Self {
         let present = if matches!(self, Self::Restarting(_)) { &Self::Restart } else { self };
-        let mut later = Self::ORDER.into_iter().skip_while(|it| it != present).skip(1);
-        later.find(|it| it.level() <= level).unwrap_or(Self::Ended(Ok(())))
+        let mut later = Self::ORDER.into_iter().skip_while(|stage| stage != present).skip(1);
+        later.find(|stage| stage.level() <= level).unwrap_or(Self::Ended(Ok(())))
     }
 
     /// The part of the roles and databases that this stage creates.

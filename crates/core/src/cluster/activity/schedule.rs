@@ -56,15 +56,17 @@ impl Scheduled {
 
     /// The entries that one member carries out together with this one: the restarts for the same time, by name.
     pub fn group<'a>(&self, schedule: &'a [Self]) -> Vec<&'a Self> {
-        let belongs = |it: &&Self| it.at == self.at && it.is_switchover() == self.is_switchover();
+        let belongs = |scheduled: &&Self| {
+            scheduled.at == self.at && scheduled.is_switchover() == self.is_switchover()
+        };
         let mut group: Vec<_> = schedule.iter().filter(belongs).collect();
-        group.sort_by_key(|it| &it.member);
+        group.sort_by_key(|scheduled| &scheduled.member);
         group
     }
 
     /// When `me` removes the entry. A member does so only if those before it in the group have not.
     pub fn due_for(&self, me: &MemberName, schedule: &[Self]) -> WallTime {
-        let place = self.group(schedule).iter().position(|it| it.member == *me);
+        let place = self.group(schedule).iter().position(|scheduled| scheduled.member == *me);
         let wait_ms = place.map_or(2 * MAX_DELAY_MS, |place| place as u64 * TURN_MS);
         WallTime(self.at.0.saturating_add(wait_ms))
     }

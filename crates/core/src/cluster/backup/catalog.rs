@@ -121,10 +121,11 @@ impl Catalog {
             let own = path.segments_of(start.timeline);
             start.lsn.max(own.start).max(missing.lsn) < own.end.min(*end)
         };
-        let is_gap = match self.archived_until.filter(|it| path.segment(it.lsn) == *it) {
-            Some(until) => missing.lsn < until.lsn,
-            None => self.segments.runs.iter().any(is_later),
-        } || self.damaged.contains(&missing);
+        let is_gap =
+            match self.archived_until.filter(|position| path.segment(position.lsn) == *position) {
+                Some(until) => missing.lsn < until.lsn,
+                None => self.segments.runs.iter().any(is_later),
+            } || self.damaged.contains(&missing);
         Reach { end: missing.lsn, gap: is_gap.then_some(missing) }
     }
 
@@ -161,7 +162,7 @@ impl Catalog {
     /// The backups that are not needed to restore any time from `since` on. They are the oldest ones, and a good full
     /// backup follows them.
     pub fn expired(&self, path: &WalPath, since: WallTime) -> &[Backup] {
-        let base = self.good(path).find(|it| it.is_full && it.ended_at <= since);
+        let base = self.good(path).find(|backup| backup.is_full && backup.ended_at <= since);
         let count = self.backups.iter().position(|backup| Some(backup) == base);
         &self.backups[..count.unwrap_or(0)]
     }
@@ -201,7 +202,9 @@ mod tests {
         let abandoned = [at(1, 200), at(1, 300), at(1, 900)];
         let mut segments = Segments::default();
         let all = path().segments_from(Lsn(100)).take(7).chain(abandoned).collect::<Vec<_>>();
-        all.into_iter().filter(|it| !lost.contains(it)).for_each(|it| segments.insert(it, 100));
+        all.into_iter()
+            .filter(|segment| !lost.contains(segment))
+            .for_each(|segment| segments.insert(segment, 100));
         Catalog { backups: backups.map(backup).into(), segments, ..Catalog::default() }
     }
 
@@ -218,7 +221,7 @@ mod tests {
             (Target::Lsn(Lsn(420)), Some("b")),
             (Target::Latest, Some("c")),
         ] {
-            let found = catalog.backup_for(&path, &target).map(|it| it.label.as_str());
+            let found = catalog.backup_for(&path, &target).map(|backup| backup.label.as_str());
             assert_eq!(found, expected, "{target:?}");
         }
     }
@@ -276,7 +279,8 @@ mod tests {
         for flaw in [Flaw::FailedVerification, Flaw::DamagedPages, Flaw::Missing] {
             let (mut catalog, path) = (catalog(), path());
             catalog.backups[3].flaw = Some(flaw);
-            let chosen = |it: &Catalog| Some(it.backup_for(&path, &Target::Latest)?.label.clone());
+            let chosen =
+                |catalog: &Catalog| Some(catalog.backup_for(&path, &Target::Latest)?.label.clone());
             assert_eq!(chosen(&catalog).as_deref(), Some("b"));
             assert_eq!(catalog.expired(&path, WallTime(900)), []);
             catalog.backups.drain(..3);

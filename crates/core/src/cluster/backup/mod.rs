@@ -53,11 +53,14 @@ impl Backups {
     /// The results of tasks of the same kind as `task`, newest first.
     pub fn results_of(&self, task: &Task) -> impl Iterator<Item = &Ended> + use<'_> {
         let kind = std::mem::discriminant(task);
-        self.results.iter().rev().filter(move |it| std::mem::discriminant(&it.run.task) == kind)
+        self.results
+            .iter()
+            .rev()
+            .filter(move |ended| std::mem::discriminant(&ended.run.task) == kind)
     }
 
     pub fn last_success(&self, task: &Task) -> Option<&Ended> {
-        self.results_of(task).find(|it| it.result.is_ok())
+        self.results_of(task).find(|ended| ended.result.is_ok())
     }
 }
 

@@ -42,11 +42,14 @@ pub fn next<'a>(
 
 /// All times that were missed, for example while the cluster was stopped, cause one backup.
 fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Option<Due> {
-    let last =
-        backups.results_in(&archive.destination, &BACKUP).next().filter(|it| it.result.is_err());
+    let last = backups
+        .results_in(&archive.destination, &BACKUP)
+        .next()
+        .filter(|ended| ended.result.is_err());
     let is_open = |slot: Option<WallTime>| slot > Some(archive.backup_slot);
     if is_open(slots.full.max(slots.incremental)) {
-        let lacks_full = last.is_some_and(|it| it.run.task == BACKUP && it.run.attempt > 0);
+        let lacks_full =
+            last.is_some_and(|ended| ended.run.task == BACKUP && ended.run.attempt > 0);
         let full = is_open(slots.full) || archive.needs_backup || lacks_full;
         return Some(Due {
             task: Task::Backup { full },
@@ -55,8 +58,8 @@ fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Opt
         });
     }
     let again = |task: Task, attempt: u32| Some(Due { task, slot: None, attempt });
-    let has_waited = |ms: u64| last.is_none_or(|it| now.0.abs_diff(it.at.0) >= ms);
-    match last.map(|it| &it.run) {
+    let has_waited = |ms: u64| last.is_none_or(|ended| now.0.abs_diff(ended.at.0) >= ms);
+    match last.map(|ended| &ended.run) {
         Some(run) if (1..ATTEMPTS).contains(&run.attempt) => {
             // A flaw of an earlier backup can make each incremental one fail.
             let task = if run.attempt + 1 == ATTEMPTS { BACKUP } else { run.task.clone() };
@@ -94,5 +97,5 @@ pub fn runner(
     standbys.sort();
     let nth = attempt.saturating_sub(1) as usize;
     let standby = standbys.get(nth).filter(|_| attempt < ATTEMPTS);
-    standby.map_or(leader, |it| &it.name).clone()
+    standby.map_or(leader, |standby| &standby.name).clone()
 }

@@ -34,9 +34,9 @@ impl WalPath {
     /// The segment that contains `lsn`, as the position of its start.
     pub fn segment(&self, lsn: Lsn) -> Position {
         let lsn = self.segment_start(lsn);
-        let ended = self.ancestors.partition_point(|it| self.segment_start(it.end) <= lsn);
+        let ended = self.ancestors.partition_point(|entry| self.segment_start(entry.end) <= lsn);
         Position {
-            timeline: self.ancestors.get(ended).map_or(self.timeline, |it| it.timeline),
+            timeline: self.ancestors.get(ended).map_or(self.timeline, |entry| entry.timeline),
             lsn,
         }
     }
@@ -52,27 +52,27 @@ impl WalPath {
 
     /// The positions whose segments belong to this timeline; none if it is not a part of the history.
     pub fn segments_of(&self, timeline: Timeline) -> Range<Lsn> {
-        let parent = self.ancestors.iter().rfind(|it| it.timeline < timeline);
-        let [start, end] = [parent.map(|it| it.end), self.end_of(timeline)]
+        let parent = self.ancestors.iter().rfind(|entry| entry.timeline < timeline);
+        let [start, end] = [parent.map(|entry| entry.end), self.end_of(timeline)]
             .map(|lsn| self.segment_start(lsn.unwrap_or_default()));
         start..end
     }
 
     /// Where a timeline of this history ends: `Lsn(u64::MAX)` for the last one.
     fn end_of(&self, timeline: Timeline) -> Option<Lsn> {
-        let ancestor = self.ancestors.iter().find(|it| it.timeline == timeline);
-        ancestor.map(|it| it.end).or((timeline == self.timeline).then_some(Lsn(u64::MAX)))
+        let ancestor = self.ancestors.iter().find(|entry| entry.timeline == timeline);
+        ancestor.map(|entry| entry.end).or((timeline == self.timeline).then_some(Lsn(u64::MAX)))
     }
 
     /// The same history until `timeline` ends; `None` if that is not a part of it.
     pub fn up_to(&self, timeline: Timeline) -> Option<Self> {
-        let ancestors = self.ancestors.iter().copied().filter(|it| it.timeline < timeline);
+        let ancestors = self.ancestors.iter().copied().filter(|entry| entry.timeline < timeline);
         self.end_of(timeline).map(|_| Self { ancestors: ancestors.collect(), timeline, ..*self })
     }
 
     /// Oldest first.
     pub fn timelines(&self) -> impl DoubleEndedIterator<Item = Timeline> + '_ {
-        self.ancestors.iter().map(|it| it.timeline).chain([self.timeline])
+        self.ancestors.iter().map(|entry| entry.timeline).chain([self.timeline])
     }
 
     pub fn contains(&self, position: Position) -> bool {

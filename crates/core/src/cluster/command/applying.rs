@@ -71,11 +71,14 @@ impl Apply for AdvanceApply {
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, seen, mut next, sequence, at } = self;
-        let running = state.running_apply().filter(|it| it.audit.id == id && it.stage == seen);
+        let running = state
+            .running_apply()
+            .filter(|applying| applying.audit.id == id && applying.stage == seen);
         let Applying { audit, mut changes, progressed_at, .. } =
             running.ok_or(Rejection::SequenceChanged)?.clone();
         // The restarts of a large cluster can take hours.
-        let restarts = state.sequence.as_ref().filter(|it| seen == Stage::Restarting(it.id));
+        let restarts =
+            state.sequence.as_ref().filter(|sequence| seen == Stage::Restarting(sequence.id));
         let progressed_at = restarts.map_or(progressed_at, |sequence| sequence.progressed_at);
         let patience = EXPIRES_AFTER.saturating_add(Duration::from_millis(changes.wait_ms));
         if !matches!(next, Stage::Ended(_)) && at.since(progressed_at) > patience {

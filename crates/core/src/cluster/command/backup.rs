@@ -164,13 +164,13 @@ pub(in crate::cluster) fn end(
     let gap_at = state
         .events
         .iter()
-        .rfind(|it| matches!(it.detail, EventDetail::ArchiveGap { from, .. } if is_own(from)))
-        .map(|it| it.index);
+        .rfind(|event| matches!(event.detail, EventDetail::ArchiveGap { from, .. } if is_own(from)))
+        .map(|event| event.index);
     let begun_at = state
         .events
         .iter()
-        .rfind(|it| matches!(it.detail, EventDetail::BackupTaskBegun(_)))
-        .map(|it| it.index);
+        .rfind(|event| matches!(event.detail, EventDetail::BackupTaskBegun(_)))
+        .map(|event| event.index);
     // A gap that arose during the backup can be after its start.
     let repairs = run.task == BACKUP && result.is_ok() && (gap_at.is_none() || gap_at < begun_at);
     if repairs && let Ok(archive) = archive(state, run.store.as_deref()) {
@@ -181,11 +181,12 @@ pub(in crate::cluster) fn end(
     let results = &mut state.backups.results;
     results.push_back(Ended { run, at, result });
     if results.len() > RESULTS_KEPT {
-        let kind = |it: &Ended| {
-            (std::mem::discriminant(&it.run.task), it.result.is_ok(), it.run.store.clone())
+        let kind = |ended: &Ended| {
+            (std::mem::discriminant(&ended.run.task), ended.result.is_ok(), ended.run.store.clone())
         };
-        let has_successor =
-            |nth: &usize| results.iter().skip(nth + 1).any(|it| kind(it) == kind(&results[*nth]));
+        let has_successor = |nth: &usize| {
+            results.iter().skip(nth + 1).any(|ended| kind(ended) == kind(&results[*nth]))
+        };
         let oldest = (0..results.len()).find(has_successor);
         results.remove(oldest.unwrap_or(0));
     }

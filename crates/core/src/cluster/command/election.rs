@@ -199,8 +199,8 @@ impl Apply for CloseElection {
         change.waited_ms = waited_ms;
         change.missing = missing;
         let support = state.leader.as_ref().and_then(|record| record.support.as_ref());
-        let early = support.filter(|it| it.opens_election());
-        change.withdrawn.extend(early.into_iter().flat_map(|it| it.withdrawn.clone()));
+        let early = support.filter(|support| support.opens_election());
+        change.withdrawn.extend(early.into_iter().flat_map(|support| support.withdrawn.clone()));
         change.allow_data_loss = election.allow_data_loss;
         change.synchronous &= !election.allow_data_loss;
         let ballot = &election.ballots[&winner];
@@ -276,10 +276,15 @@ fn choice(state: &ClusterState, election: &Election, count: &Count, winner: &Mem
         count.verdicts.iter().filter(|verdict| verdict.ineligible.is_none()).collect();
     let position = eligible.iter().find(|verdict| verdict.chosen).and_then(|verdict| verdict.reach);
     let outside = |member: &MemberName| written_outside(state, election.ballots.get(member)?);
-    let is_equal = |it: &Verdict| it.reach == position && outside(&it.member) == outside(winner);
-    let equals = eligible.iter().filter(|it| is_equal(it)).count();
+    let is_equal = |verdict: &Verdict| {
+        verdict.reach == position && outside(&verdict.member) == outside(winner)
+    };
+    let equals = eligible.iter().filter(|verdict| is_equal(verdict)).count();
     let rank = |member: &MemberName| {
-        election.ballots.get(member).map(|it| ((it.priority, it.lacks_slot), it.backlog))
+        election
+            .ballots
+            .get(member)
+            .map(|ballot| ((ballot.priority, ballot.lacks_slot), ballot.backlog))
     };
     let has_more_backlog = |other: &&Verdict| {
         is_equal(other)
@@ -287,13 +292,15 @@ fn choice(state: &ClusterState, election: &Election, count: &Count, winner: &Mem
                 .zip(rank(winner))
                 .is_some_and(|(other, own)| other.0 == own.0 && other.1 > own.1)
     };
-    let backlog = |member: &MemberName| election.ballots.get(member).map(|it| it.backlog);
+    let backlog = |member: &MemberName| election.ballots.get(member).map(|ballot| ballot.backlog);
     let is_passed_over =
         |other: &&Verdict| other.reach > position && backlog(&other.member) > backlog(winner);
     let by = if eligible.len() == 1 {
         ChosenBy::OnlyEligible
     } else if eligible.iter().any(is_passed_over) {
-        ChosenBy::Replay { equals: eligible.iter().filter(|it| it.reach >= position).count() }
+        ChosenBy::Replay {
+            equals: eligible.iter().filter(|verdict| verdict.reach >= position).count(),
+        }
     } else if equals == 1 {
         ChosenBy::Position
     } else if election.preferred.as_ref() == Some(winner) {
@@ -337,7 +344,7 @@ impl Apply for Failover {
             eligible_by_state(state, candidate)?;
             // A recovery allows data loss, but only this request could allow the data of a lost member.
             let is_recovering =
-                state.members.keys().any(|it| state.is_survivor_before_election(it));
+                state.members.keys().any(|name| state.is_survivor_before_election(name));
             let is_lost = is_recovering && !state.is_survivor_before_election(candidate);
             if is_lost && !allow_data_loss && state.feature_level >= V0_4_0 {
                 return Err(Rejection::NotEligible {
@@ -368,15 +375,14 @@ impl Apply for Failover {
                 }
                 state.switchover = None;
                 // A further request takes back nothing that was accepted, for example in a recovery.
-                let earlier = state
-                    .failover
-                    .take()
-                    .filter(|it| it.epoch == request.epoch && state.feature_level >= V0_4_0);
+                let earlier = state.failover.take().filter(|earlier| {
+                    earlier.epoch == request.epoch && state.feature_level >= V0_4_0
+                });
                 state.failover = Some(FailoverRequest {
                     allow_data_loss: request.allow_data_loss
-                        || earlier.as_ref().is_some_and(|it| it.allow_data_loss),
+                        || earlier.as_ref().is_some_and(|request| request.allow_data_loss),
                     holder_is_stopped: request.holder_is_stopped
-                        || earlier.is_some_and(|it| it.holder_is_stopped),
+                        || earlier.is_some_and(|request| request.holder_is_stopped),
                     ..request
                 });
             }

@@ -35,7 +35,8 @@ impl Apply for RecordOutage {
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { began, duration_ms, is_estimate, cause, from, to } = self;
-        let is_repeated = state.journal.outages.iter().any(|it| it.began == began && it.to == to);
+        let is_repeated =
+            state.journal.outages.iter().any(|outage| outage.began == began && outage.to == to);
         // The time before the first leader is no outage.
         let Some(from) = from.or_else(|| last_writer(state, to.epoch)).filter(|_| !is_repeated)
         else {
@@ -43,7 +44,7 @@ impl Apply for RecordOutage {
         };
         let between = |change: &&Change| from.epoch < change.epoch && change.epoch <= to.epoch;
         let changes: Vec<&Change> = state.changes.iter().filter(between).collect();
-        let loss = changes.iter().map(|it| loss(it)).max().unwrap_or(OutageLoss::Nothing);
+        let loss = changes.iter().map(|change| loss(change)).max().unwrap_or(OutageLoss::Nothing);
         let index = entry.index;
         let mut outage = Outage {
             index,
@@ -86,7 +87,8 @@ impl Apply for RecordOutage {
 }
 
 fn last_writer(state: &ClusterState, before: Epoch) -> Option<Term> {
-    let change = state.changes.iter().rfind(|it| it.epoch < before && it.timeline.is_some())?;
+    let change =
+        state.changes.iter().rfind(|change| change.epoch < before && change.timeline.is_some())?;
     Some(Term { leader: change.to.clone(), epoch: change.epoch })
 }
 
@@ -197,7 +199,7 @@ impl Apply for RecordDrill {
             let ended = WallTime(drill.began.0.saturating_add(drill.rejoin_ms.unwrap_or(0)));
             let event = EventDetail::DrillEnded(Box::new(drill.clone()));
             entry.record(state, ended, &drill.from.leader, event);
-            append(&mut state.journal.edit().drills, drill, |it| it.began);
+            append(&mut state.journal.edit().drills, drill, |drill| drill.began);
         }
         Ok(())
     }

@@ -179,7 +179,7 @@ mod tests {
         let mut state = requested();
         assert_eq!(state.apply(2, complete(2)), Outcome::Applied);
         assert!(!state.is_standby_cluster() && state.followable().is_none());
-        assert_eq!(state.held().map(|it| it.reserved), Some(Timeline(19)));
+        assert_eq!(state.held().map(|record| record.reserved), Some(Timeline(19)));
         assert_eq!(state.settings_history.version(), 2);
     }
 

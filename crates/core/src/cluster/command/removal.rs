@@ -76,7 +76,9 @@ impl Apply for RemoveMember {
         state.membership.removed.insert(member.clone());
         state.fenced.remove(&member);
         let to_member = Plan::Switchover { candidate: Some(member.clone()) };
-        state.schedule.retain(|it| it.member != member && it.plan != to_member);
+        state
+            .schedule
+            .retain(|scheduled| scheduled.member != member && scheduled.plan != to_member);
         entry.record(state, at, &member, EventDetail::MemberRemoved);
         Ok(())
     }

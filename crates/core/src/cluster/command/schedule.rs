@@ -52,7 +52,7 @@ impl Apply for Unschedule {
     const LEVEL: u32 = V0_2_0;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
-        let index = state.schedule.iter().position(|it| *it == self.0);
+        let index = state.schedule.iter().position(|scheduled| *scheduled == self.0);
         state.schedule.remove(index.ok_or(Rejection::NotScheduled)?);
         Ok(())
     }

@@ -32,8 +32,8 @@ impl RecordSlot {
         match history.slots.get(&self.slot).cloned() {
             // A slot that someone creates later under the same name is not dropped.
             Some(SlotState::Removed { definition, mut left_on }) => {
-                left_on.retain(|it| {
-                    state.members.contains_key(it) && (self.exists || *it != self.member)
+                left_on.retain(|name| {
+                    state.members.contains_key(name) && (self.exists || *name != self.member)
                 });
                 (!left_on.is_empty()).then_some(SlotState::Removed { definition, left_on })
             }
@@ -83,7 +83,7 @@ mod tests {
 
     fn record(state: &mut ClusterState, member: &str, exists: bool) {
         let command = RecordSlot { seen: 1, member: member.into(), slot: "cdc".into(), exists };
-        let result = command.result(state).map(|it| (command.slot, it));
+        let result = command.result(state).map(|result| (command.slot, result));
         state.settings_history.slots = result.into_iter().collect();
     }
 
@@ -98,7 +98,8 @@ mod tests {
         }
         change(state, false);
         record(state, "n1", false);
-        let left = ["n1", "n2"].map(|it| state.settings_history.slots_to_drop(&it.into()).count());
+        let left =
+            ["n1", "n2"].map(|name| state.settings_history.slots_to_drop(&name.into()).count());
         assert_eq!(left, [0, 1]);
         record(state, "n2", false);
         assert!(state.settings_history.is_empty());

@@ -30,8 +30,10 @@ impl Apply for Withdraw {
         let record = held_record(state, epoch)?;
         let is_current = record.renewals == renewals || !safety_rules().same_renewal;
         let renewals = record.renewals;
-        let support =
-            record.support.clone().filter(|it| is_current && it.terms.names(&member, incarnation));
+        let support = record
+            .support
+            .clone()
+            .filter(|support| is_current && support.terms.names(&member, incarnation));
         let mut support = support.ok_or(Rejection::Stale { epoch, renewals })?;
         support.withdrawn.insert(member.clone());
         support.has_ended |= has_ended;

@@ -88,7 +88,7 @@ impl Apply for AdvanceUpgrade {
                 requested
             }
             UpgradeChange::Converted(bundle) => {
-                let attempt = attempt(state, id).ok().filter(|it| it.bundle.is_none());
+                let attempt = attempt(state, id).ok().filter(|attempt| attempt.bundle.is_none());
                 let end = attempt.ok_or(OUTDATED)?.bundle.insert(bundle).old_end;
                 (holder(state), UpgradeEvent::Converted { end })
             }
@@ -105,7 +105,11 @@ impl Apply for AdvanceUpgrade {
                 return Ok(());
             }
             UpgradeChange::Analyzed => {
-                let last = state.upgrades.last.as_mut().filter(|it| it.id == id && !it.is_analyzed);
+                let last = state
+                    .upgrades
+                    .last
+                    .as_mut()
+                    .filter(|upgraded| upgraded.id == id && !upgraded.is_analyzed);
                 last.ok_or(OUTDATED)?.is_analyzed = true;
                 (holder(state), UpgradeEvent::Analyzed)
             }
@@ -162,7 +166,9 @@ fn request(state: &mut ClusterState, id: u64, epoch: Epoch, plan: UpgradePlan) -
     check_is_next(state, id)?;
     let leader = held_record(state, epoch)?.holder.clone();
     let keeper = plan.keeper.as_ref();
-    if let Some(keeper) = keeper.filter(|it| **it == leader || !state.members.contains_key(*it)) {
+    if let Some(keeper) =
+        keeper.filter(|name| **name == leader || !state.members.contains_key(*name))
+    {
         return Err(Rejection::UnknownMember(keeper.clone()));
     }
     let needed = state
@@ -225,7 +231,8 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     if let Some(record) = state.leader.as_mut() {
         (record.reserved, record.wal_lsn) = (FIRST_TIMELINE, bundle.new_end);
     }
-    let ready = state.members.keys().filter_map(|it| Some((it.clone(), attempt.data_of(it)?)));
+    let ready =
+        state.members.keys().filter_map(|name| Some((name.clone(), attempt.data_of(name)?)));
     let ready = ready.collect();
     record_quorum(state, &attempt, &ready, &record.holder);
     state.record_change(change);
@@ -251,7 +258,7 @@ fn record_quorum(
     let complete: BTreeSet<Standby> =
         linked.map(|(member, id)| Standby { member: member.clone(), data_id: *id }).collect();
     let voters: BTreeSet<Standby> =
-        complete.iter().filter(|it| it.member != *leader).cloned().collect();
+        complete.iter().filter(|standby| standby.member != *leader).cloned().collect();
     let is_wanted = state.settings.synchronous_mode != Mode::Off && safety_rules().upgrade_quorum;
     if is_wanted && !voters.is_empty() {
         let generation = state.sync.generation();
@@ -269,8 +276,9 @@ fn change_system(state: &mut ClusterState, system_identifier: u64, previous: Opt
     state.sync = SyncState::Async { since: state.epoch(), generation: state.sync.generation() + 1 };
     state.acknowledged = None;
     let Backups { key, key_exported, begun, .. } = std::mem::take(&mut state.backups);
-    let (archive, other_archive) =
-        previous.map(|it| (it.archive.clone(), it.other_archive.clone())).unwrap_or_default();
+    let (archive, other_archive) = previous
+        .map(|previous| (previous.archive.clone(), previous.other_archive.clone()))
+        .unwrap_or_default();
     state.backups =
         Backups { archive, other_archive, key, key_exported, begun, ..Backups::default() };
     state.end_recovery();
@@ -280,8 +288,11 @@ fn change_system(state: &mut ClusterState, system_identifier: u64, previous: Opt
 }
 
 fn finish(state: &mut ClusterState, id: u64) -> Applied {
-    let last =
-        state.upgrades.last.as_mut().filter(|it| it.id == id && it.way_back == WayBack::Open);
+    let last = state
+        .upgrades
+        .last
+        .as_mut()
+        .filter(|upgraded| upgraded.id == id && upgraded.way_back == WayBack::Open);
     let last = last.ok_or(NO_WAY_BACK)?;
     last.way_back = WayBack::Closed;
     Ok((

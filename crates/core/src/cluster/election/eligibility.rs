@@ -287,7 +287,9 @@ impl ClusterState {
 
     /// Whether commits on `leader` may wait for this member (rule T3).
     pub fn may_confirm_for(&self, leader: &MemberName, standby: &MemberName) -> bool {
-        self.members.get(standby).is_some_and(|it| !it.tags.nosync && !it.tags.nostream())
+        self.members
+            .get(standby)
+            .is_some_and(|member| !member.tags.nosync && !member.tags.nostream())
             && (self.are_at_same_site(leader, standby) || !safety_rules().site_commits)
     }
 

@@ -113,8 +113,9 @@ impl Tags {
     /// The names of the faults of this kind that the leader does not share.
     fn beyond<'a>(&'a self, kind: Unfit, leader: Option<&'a Self>) -> Vec<&'a str> {
         let leader = leader.filter(|_| kind.can_be_shared());
-        let is_shared =
-            |name: &str| leader.is_some_and(|tags| tags.fault_names(kind).any(|it| it == name));
+        let is_shared = |name: &str| {
+            leader.is_some_and(|tags| tags.fault_names(kind).any(|faulty| faulty == name))
+        };
         self.fault_names(kind).filter(|name| !is_shared(name)).collect()
     }
 

@@ -262,7 +262,8 @@ impl Tally<'_> {
     fn beyond_log(&self, verdict: &Verdict) -> Option<Position> {
         let state = self.state;
         let ballot = &self.election.ballots[&verdict.member];
-        let is_later = state.timelines.recorded.keys().all(|it| *it < ballot.position.timeline);
+        let is_later =
+            state.timelines.recorded.keys().all(|timeline| *timeline < ballot.position.timeline);
         let is_by_hand = matches!(ballot.ineligible, Some(Ineligible::UnknownTimeline(_)));
         let applies = state.feature_level >= V0_4_0 && state.is_recovery_candidate(&verdict.member);
         (applies && is_later && !is_by_hand && !ballot.unknown_origin).then_some(ballot.position)
@@ -293,7 +294,7 @@ impl Tally<'_> {
         };
         self.eligible()
             .filter(is_faster)
-            .min_by_key(|it| (ballots[&it.member].backlog, Reverse(it.reach)))
+            .min_by_key(|verdict| (ballots[&verdict.member].backlog, Reverse(verdict.reach)))
     }
 
     /// The eligible member with the most WAL. Among equals, the operator's choice wins, then a member other than a
@@ -306,8 +307,11 @@ impl Tally<'_> {
             let has_failed = self.election.ballots[&verdict.member].non_electable;
             let comes_last = is(former) && (has_failed || *reason == OpenReason::Operator);
             let choice = (is(preferred), !comes_last || self.state.feature_level < V0_3_0);
-            let has_tag =
-                self.state.members.get(&verdict.member).is_some_and(|it| it.tags.nofailover);
+            let has_tag = self
+                .state
+                .members
+                .get(&verdict.member)
+                .is_some_and(|member| member.tags.nofailover);
             (
                 self.beyond_log(verdict),
                 self.shared(verdict),
@@ -322,9 +326,10 @@ impl Tally<'_> {
             )
         });
         let Some(best) = best else { return Err(none_eligible(&self.verdicts)) };
-        let latest = self.verdicts.iter().filter(|it| self.beyond_log(it) > self.beyond_log(best));
+        let latest =
+            self.verdicts.iter().filter(|verdict| self.beyond_log(verdict) > self.beyond_log(best));
         if let Some(Verdict { member, ineligible, reach, .. }) =
-            latest.max_by_key(|it| self.beyond_log(it))
+            latest.max_by_key(|verdict| self.beyond_log(verdict))
         {
             let member = member.clone();
             let required = reach.unwrap_or_default();
@@ -413,15 +418,18 @@ fn accepts_timeline(
     member: &MemberName,
     timeline: Timeline,
 ) -> bool {
-    let by_hand = |ballot: &Ballot| before_promotion_by_hand(state, ballot).map(|(_, it)| it);
+    let by_hand =
+        |ballot: &Ballot| before_promotion_by_hand(state, ballot).map(|(_, timeline)| timeline);
     // A survivor can have followed a lost leader to a timeline of which the survivors' log knows nothing.
     let has_survived = state.is_recovery_candidate(member);
     if state.feature_level < V0_4_0 {
-        return has_survived || election.ballots.values().all(|it| by_hand(it).is_some());
+        return has_survived || election.ballots.values().all(|ballot| by_hand(ballot).is_some());
     }
     // A candidate that has only followed this timeline has a part of the same WAL.
     let named = named_with_loss(state, election).and_then(|name| election.ballots.get(name));
-    has_survived || named.is_none_or(|it| it.ineligible.is_none() && by_hand(it) == Some(timeline))
+    has_survived
+        || named
+            .is_none_or(|ballot| ballot.ineligible.is_none() && by_hand(ballot) == Some(timeline))
 }
 
 /// If PostgreSQL was promoted by hand: the ballot for the WAL before this promotion, and the timeline of the data. An

@@ -34,7 +34,8 @@ impl Tally<'_> {
             self.state.is_recovery_candidate(&verdict.member)
                 && !self.election.ballots[&verdict.member].unknown_origin
         };
-        let named = self.verdicts.iter().filter(|it| is_named(it) || has_survived(it));
+        let named =
+            self.verdicts.iter().filter(|verdict| is_named(verdict) || has_survived(verdict));
         self.eligible().chain(named).filter_map(|verdict| self.shared(verdict)).max()
     }
 
@@ -109,7 +110,8 @@ impl Tally<'_> {
     /// Whether the data has all the WAL with which a leader after the epoch of the quorum began.
     fn has_followed_later_leader(&self, sync: &SyncRecord, verdict: &Verdict) -> bool {
         let Position { timeline, lsn } = verdict.position;
-        let later = self.state.timelines.recorded.get(&timeline).filter(|it| it.epoch > sync.epoch);
+        let later =
+            self.state.timelines.recorded.get(&timeline).filter(|record| record.epoch > sync.epoch);
         later.and_then(|record| record.parent).is_some_and(|fork| lsn >= fork.end)
             && !self.election.ballots[&verdict.member].unknown_origin
             && self.gives_up_timelines()

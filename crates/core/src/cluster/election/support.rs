@@ -33,7 +33,7 @@ impl Terms {
     pub fn names(&self, member: &MemberName, incarnation: Incarnation) -> bool {
         self.supporters
             .get(member)
-            .is_some_and(|it| *it == incarnation || !safety_rules().same_guard)
+            .is_some_and(|recorded| *recorded == incarnation || !safety_rules().same_guard)
     }
 }
 

@@ -84,7 +84,8 @@ pub(crate) fn append<T>(entries: &mut VecDeque<T>, entry: T, time: fn(&T) -> Wal
     let oldest = WallTime(time(&entry).0.saturating_sub(KEPT_MS));
     entries.push_back(entry);
     while entries.len() > KEPT_AT_MOST
-        || entries.len() > KEPT_AT_LEAST && entries.front().is_some_and(|it| time(it) < oldest)
+        || entries.len() > KEPT_AT_LEAST
+            && entries.front().is_some_and(|entry| time(entry) < oldest)
     {
         entries.pop_front();
     }
@@ -95,9 +96,9 @@ impl Entries {
     /// displaces no failover.
     pub(crate) fn add_outage(&mut self, outage: Outage) {
         let outages = &mut self.outages;
-        let weight = |it: &Outage| (it.from != it.to, it.duration_ms);
+        let weight = |outage: &Outage| (outage.from != outage.to, outage.duration_ms);
         if outages.len() >= KEPT_AT_MOST {
-            let least = outages.iter().enumerate().min_by_key(|(_, it)| weight(it));
+            let least = outages.iter().enumerate().min_by_key(|(_, outage)| weight(outage));
             outages.remove(least.map_or(0, |(position, _)| position));
         }
         append(outages, outage, Outage::ended);
@@ -267,7 +268,7 @@ mod tests {
     fn entries_of_90_days_are_kept_up_to_a_limit() {
         let kept = |every_ms: u64, count: u64| {
             let mut entries = VecDeque::new();
-            (0..count).for_each(|nth| append(&mut entries, WallTime(nth * every_ms), |it| *it));
+            (0..count).for_each(|nth| append(&mut entries, WallTime(nth * every_ms), |time| *time));
             entries.len()
         };
         let day_ms = 86_400_000;

@@ -36,7 +36,7 @@ fn cluster() -> ClusterState {
 fn plan(survivor: &str, lost: &[&str]) -> Plan {
     let survivors =
         vec![Survivor { name: survivor.into(), data_id: Some(DataId(7)), has_log: true }];
-    Plan { survivors, lost: lost.iter().map(|it| (*it).into()).collect(), ..Plan::default() }
+    Plan { survivors, lost: lost.iter().map(|name| (*name).into()).collect(), ..Plan::default() }
 }
 
 fn group(id: u64, now: u64) -> NewGroup {
@@ -215,5 +215,8 @@ fn logical_slots_are_created_again_only_for_other_data() {
         .insert("cdc".into(), crate::cluster::settings_history::SlotState::Created);
     let states =
         [old.recovered(&plan("n2", &["n1", "n3"]), &group(2, 5)), old.for_other_data(&group(2, 5))];
-    assert_eq!(states.map(|it| it.settings_history.slot_is_new("cdc", Epoch(1))), [false, true]);
+    assert_eq!(
+        states.map(|state| state.settings_history.slot_is_new("cdc", Epoch(1))),
+        [false, true]
+    );
 }

@@ -78,7 +78,14 @@ impl Cluster {
                 Some(Step::HandOver(node)) => self.raft_leader = node,
                 Some(Step::DropNode(id)) => self.nodes.retain(|node| node.id != id),
                 Some(Step::Propose(command)) => drop(self.state.apply(index, *command)),
-                None => return self.nodes.iter().filter(|it| it.votes).map(|it| it.id.0).collect(),
+                None => {
+                    return self
+                        .nodes
+                        .iter()
+                        .filter(|node| node.votes)
+                        .map(|node| node.id.0)
+                        .collect();
+                }
             }
         }
         panic!("the voters change without end");
@@ -97,7 +104,8 @@ fn the_number_of_voters_is_odd_and_at_most_five() {
 fn a_group_is_complete_without_the_votes_that_its_sites_forbid() {
     for (sites, voters) in [("aaaaa", 5), ("aaabb", 3), ("abbbb", 1), ("aaabc", 3), ("aabbc", 5)] {
         let mut cluster = Cluster::at_sites(sites);
-        let is_complete = |it: &Cluster| is_complete(&it.state, &it.nodes, it.raft_leader);
+        let is_complete =
+            |cluster: &Cluster| is_complete(&cluster.state, &cluster.nodes, cluster.raft_leader);
         assert_eq!(is_complete(&cluster), voters == 1, "{sites}");
         assert_eq!(cluster.settle().len(), voters, "{sites}");
         assert!(is_complete(&cluster), "{sites}");

@@ -125,10 +125,9 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
             .ok_or(too_few);
     };
     let is_lacking = |other| **name == view.me && !contains(&view.local.data, other);
-    if clusters
-        .iter()
-        .any(|(_, it)| it.system_identifier != best.system_identifier || is_lacking(it))
-    {
+    if clusters.iter().any(|(_, existing)| {
+        existing.system_identifier != best.system_identifier || is_lacking(existing)
+    }) {
         return Err(Reason::BootstrapConflict);
     }
     if !best.was_writable && !may_lead(name) && members.keys().any(may_lead) {

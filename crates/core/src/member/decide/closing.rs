@@ -72,7 +72,12 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
 
 /// The epochs since the last one whose leader was promoted, newest first.
 pub(super) fn without_promotion<'a>(view: &View<'a>) -> impl Iterator<Item = Epoch> + 'a {
-    view.state.changes.iter().rev().take_while(|it| it.timeline.is_none()).map(|it| it.epoch)
+    view.state
+        .changes
+        .iter()
+        .rev()
+        .take_while(|change| change.timeline.is_none())
+        .map(|change| change.epoch)
 }
 
 fn is_requested(open: &Election) -> bool {
@@ -110,7 +115,7 @@ fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     };
     let voter = voters.iter().find(has_majority_at)?;
     let mut elsewhere = partners(view).filter(|name| !state.are_at_same_site(name, voter));
-    let has_caught_up = |name| view.peers.get(name).is_some_and(|it| it.facts.has_caught_up);
+    let has_caught_up = |name| view.peers.get(name).is_some_and(|peer| peer.facts.has_caught_up);
     let has_seen_cluster = view.local.has_caught_up || elsewhere.clone().any(has_caught_up);
     let is_silent = |name: &&MemberName| !view.peers.contains_key(*name);
     elsewhere.find(is_silent).filter(|_| !has_seen_cluster && safety_rules().restarted_site_waits)
@@ -229,7 +234,8 @@ fn awaited_for_its_wal<'a>(
         if peer.facts.candidacy? < open.epoch || peer.data.is_none() {
             return Some(window + peer.age);
         }
-        let has_more = state.timelines.reach(peer.position, &[]).is_none_or(|it| Some(it) > best);
+        let has_more =
+            state.timelines.reach(peer.position, &[]).is_none_or(|position| Some(position) > best);
         // Until its promise is proven, a standby can receive WAL that its status does not show.
         let may_get_more =
             (peer.running && peer.in_recovery && !is_former).then_some(view.timings.long_window);

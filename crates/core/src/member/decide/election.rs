@@ -113,7 +113,7 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     let former = open.former.as_ref() == Some(&view.me);
     // A failed promotion counts until one has succeeded. Otherwise, two members would take turns, and a third never try.
     let non_electable = view.local.gives_up.as_ref().is_some_and(|(epoch, why)| {
-        let is_recent = || closing::without_promotion(view).any(|it| it == *epoch);
+        let is_recent = || closing::without_promotion(view).any(|earlier| earlier == *epoch);
         former && epoch.next() == open.epoch
             || *why == ReleaseReason::PromotionFailed && is_recent()
     });

@@ -250,12 +250,12 @@ fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     }
     let adjustment = sync::adjust(view, record, pg);
     // Commits can be waiting for a change of the synchronous standbys.
-    let is_urgent = adjustment
-        .as_ref()
-        .is_some_and(|it| !it.actions.is_empty() || matches!(it.reason, Reason::Retrying { .. }));
+    let is_urgent = adjustment.as_ref().is_some_and(|decision| {
+        !decision.actions.is_empty() || matches!(decision.reason, Reason::Retrying { .. })
+    });
     if !view.local.primary_prepared && !is_urgent {
         return adjustment
-            .and_then(|it| it.wake_at)
+            .and_then(|decision| decision.wake_at)
             .into_iter()
             .fold(prepare(view, record), Decision::until);
     }

@@ -19,8 +19,9 @@ fn blocked<'v>(view: &'v View<'_>) -> Option<&'v RunningPg> {
 
 /// The candidate of a switchover loses its sessions anyway, and so does each standby in a major upgrade.
 pub(super) fn must_unblock(view: &View<'_>) -> bool {
-    let is_candidate = view.state.switchover.as_ref().is_some_and(|it| it.to == view.me)
-        || view.state.upgrades.attempt.is_some();
+    let is_candidate =
+        view.state.switchover.as_ref().is_some_and(|switchover| switchover.to == view.me)
+            || view.state.upgrades.attempt.is_some();
     blocked(view).is_some_and(|pg| !pg.has_stuck_query && (is_candidate || writes_wait(view, pg)))
 }
 
@@ -49,8 +50,9 @@ fn writes_wait(view: &View<'_>, pg: &RunningPg) -> bool {
         return pg.has_remote_apply && must_apply(view);
     }
     let leader = view.recent_peer(&record.holder);
-    let has_stopped = leader
-        .is_some_and(|it| it.in_recovery || !it.admits_clients || !it.commits_waited.is_zero());
+    let has_stopped = leader.is_some_and(|peer| {
+        peer.in_recovery || !peer.admits_clients || !peer.commits_waited.is_zero()
+    });
     let others = prompt_standbys(view, Some(&record.holder)).count()
         + usize::from(returning_leader(view).is_some());
     has_stopped && (others < count || view.now.since(view.local.pg_since) >= view.timings.window)
@@ -62,7 +64,7 @@ fn must_apply(view: &View<'_>) -> bool {
     let commits = sync.elections.commit_quorum();
     let names = || commits.standbys.iter().map(|standby| &standby.member);
     let applies = |name: &&MemberName| {
-        view.recent_peer(name).is_some_and(|it| it.running && !it.facts.is_replay_blocked)
+        view.recent_peer(name).is_some_and(|peer| peer.running && !peer.facts.is_replay_blocked)
     };
     names().any(|name| *name == view.me) && names().filter(applies).count() < commits.acks
 }
@@ -74,7 +76,7 @@ pub(super) fn prompt_standbys<'v>(
 ) -> impl Iterator<Item = &'v MemberName> {
     view.state.members.keys().filter(move |name| {
         let status = view.recent_peer(name).filter(|_| **name != view.me && Some(*name) != except);
-        status.is_some_and(|it| it.eligible && it.in_recovery && !it.has_backlog())
+        status.is_some_and(|peer| peer.eligible && peer.in_recovery && !peer.has_backlog())
             && sync::may_be_synchronous(view, name)
     })
 }
@@ -82,6 +84,6 @@ pub(super) fn prompt_standbys<'v>(
 /// The source of the last switchover, until its PostgreSQL runs as a standby. It has no WAL to replay or to rewind.
 pub(super) fn returning_leader<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     let name = view.state.switched_over_from()?;
-    let returns = view.recent_peer(name).is_some_and(|it| !it.running && !it.stopping);
+    let returns = view.recent_peer(name).is_some_and(|peer| !peer.running && !peer.stopping);
     (returns && sync::may_be_synchronous(view, name)).then_some(name)
 }

@@ -46,7 +46,7 @@ pub(super) fn for_limits(view: &View<'_>) -> Option<Decision> {
     let leader = view.state.held().and_then(|record| view.recent_peer(&record.holder));
     let patience = if another_is_first(view) { PATIENCE_WITH_RESTARTS } else { PATIENCE };
     let can_wait = pg.streaming
-        && leader.is_some_and(|it| it.admits_clients)
+        && leader.is_some_and(|peer| peer.admits_clients)
         && view.local.restart_due.is_some_and(|at| view.now < at + patience);
     (!can_wait || is_my_turn(view))
         .then(|| Decision::act(Action::Stop, Reason::RestartsWithHigherLimits))

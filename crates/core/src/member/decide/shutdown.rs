@@ -20,7 +20,7 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
     let prepared = checkpoints
         .running
         .map(|_| view.now)
-        .or(checkpoints.rounds.last().map(|it| it.checkpoint_ended));
+        .or(checkpoints.rounds.last().map(|round| round.checkpoint_ended));
     let switch_over_until =
         view.agent.stopping_since.max(prepared.unwrap_or_default()) + view.timings.switchover;
     let may_switch_over = view.agent.stopping == Stopping::Orderly && view.now < switch_over_until;
@@ -55,8 +55,10 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
 /// A supporter waits briefly until the leader no longer relies on it (rule F7). If the next one stopped, too, the leader's
 /// PostgreSQL would otherwise be suspended.
 fn end(view: &View<'_>) -> Decision {
-    let is_supporter =
-        view.state.support_terms().is_some_and(|it| it.names(&view.me, view.agent.incarnation));
+    let is_supporter = view
+        .state
+        .support_terms()
+        .is_some_and(|terms| terms.names(&view.me, view.agent.incarnation));
     let limit = view.agent.stopping_since + view.timings.window;
     if is_supporter && view.now < limit {
         return Decision::wait(Reason::Stopped).until(limit);

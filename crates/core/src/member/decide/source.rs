@@ -49,8 +49,8 @@ fn copy_sources<'a>(view: &View<'a>) -> impl Iterator<Item = &'a MemberName> {
     let takes_any = is_remote || state.leader_has(Unfit::DamagedPages);
     let others = state.members.iter().filter(|(name, _)| **name != view.me && state.is_fit(name));
     others
-        .filter(move |(name, it)| {
-            (it.tags.clonefrom || takes_any) && state.are_at_same_site(name, &view.me)
+        .filter(move |(name, member)| {
+            (member.tags.clonefrom || takes_any) && state.are_at_same_site(name, &view.me)
         })
         .map(|(name, _)| name)
 }
@@ -71,7 +71,7 @@ pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, B
     };
     let expected = copy_sources(view).find(is_expected).filter(|_| view.now < until);
     let gets_data =
-        |name: &&MemberName| view.recent_peer(name).is_some_and(|it| it.facts.gets_data);
+        |name: &&MemberName| view.recent_peer(name).is_some_and(|peer| peer.facts.gets_data);
     let relay = || cascade::relays(view.state, &view.me).find(gets_data).filter(|_| lacks_source);
     expected.map(|name| (name, until)).or_else(|| Some((relay()?, view.now + view.timings.window)))
 }

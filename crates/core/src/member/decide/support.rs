@@ -39,7 +39,8 @@ fn wanted(view: &View<'_>, present: Option<&Terms>) -> Terms {
         Terms { supporters: answering.collect(), withdrawals: view.state.withdrawals_needed() };
     let mut steady = all.clone();
     steady.supporters.retain(|name, incarnation| {
-        view.support.steady.contains(name) || present.is_some_and(|it| it.names(name, *incarnation))
+        view.support.steady.contains(name)
+            || present.is_some_and(|terms| terms.names(name, *incarnation))
     });
     if steady.answers_needed() == 0 && steady.supporters.len() >= all.answers_needed() {
         all
@@ -74,7 +75,8 @@ fn helps(view: &View<'_>, record: &LeaderRecord) -> bool {
 /// In strict mode, the winner needs a synchronous standby of its own.
 fn successor_can_commit(view: &View<'_>) -> bool {
     let is_standby = |name: &&MemberName| {
-        view.recent_peer(name).is_some_and(|it| it.eligible) && sync::may_be_synchronous(view, name)
+        view.recent_peer(name).is_some_and(|peer| peer.eligible)
+            && sync::may_be_synchronous(view, name)
     };
     !view.state.settings.is_strict() || view.state.members.keys().filter(is_standby).count() > 1
 }

@@ -38,7 +38,11 @@ enum Next {
 
 /// The candidate of the pending switchover.
 pub(super) fn pending<'a>(view: &View<'a>, record: &LeaderRecord) -> Option<&'a MemberName> {
-    view.state.switchover.as_ref().filter(|it| it.epoch == record.epoch).map(|it| &it.to)
+    view.state
+        .switchover
+        .as_ref()
+        .filter(|switchover| switchover.epoch == record.epoch)
+        .map(|switchover| &switchover.to)
 }
 
 /// Carries out the switchover that an operator has requested, or cancels it.
@@ -139,7 +143,7 @@ fn await_replay(view: &View<'_>, round: &Round, to: &MemberName) -> Next {
     let limit = if must_stop(view) { round.checkpoint_ended } else { round.replayed.1 } + time;
     if view.now < limit {
         Next::Wait(Some(limit))
-    } else if must_stop(view) && view.recent_peer(to).is_some_and(|it| it.position.lsn >= end) {
+    } else if must_stop(view) && view.recent_peer(to).is_some_and(|peer| peer.position.lsn >= end) {
         Next::HandOver
     } else {
         Next::Refuse(Unprepared::ReplayStopped { candidate: to.clone(), time })

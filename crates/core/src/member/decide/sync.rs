@@ -380,7 +380,7 @@ pub(super) fn may_be_synchronous(view: &View<'_>, name: &MemberName) -> bool {
     view.state
         .members
         .get(name)
-        .is_some_and(|it| candidate(view, &it.tags, standby, Lsn(0)).is_permitted())
+        .is_some_and(|member| candidate(view, &member.tags, standby, Lsn(0)).is_permitted())
 }
 
 /// The quorum of the standbys that will connect soon, according to their last status. It can be set while they
@@ -430,7 +430,7 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
         streaming: true,
         may_lead: view.state.restrictions(&standby.member).permit_leading(),
         nosync: !view.state.may_confirm_for(
-            view.state.leader.as_ref().map_or(&view.me, |it| &it.holder),
+            view.state.leader.as_ref().map_or(&view.me, |record| &record.holder),
             &standby.member,
         ),
         is_in_leaders_zone: view.state.is_in_leaders_zone(&standby.member),

@@ -194,7 +194,7 @@ fn only_a_leader_that_serves_under_a_deadline_names_supporters() {
             PeerView { running: true, in_recovery: true, eligible: true, ..PeerView::default() };
         standby.position.timeline = Timeline(1);
         view.peers.insert("n2".into(), standby);
-        view.support.answering = ["n2", "n3"].map(|it| (it.into(), Incarnation(7))).into();
+        view.support.answering = ["n2", "n3"].map(|name| (name.into(), Incarnation(7))).into();
         view.support.steady = view.support.answering.keys().cloned().collect();
         change(&mut view);
         support::terms(&view, state.held().unwrap()).is_some()

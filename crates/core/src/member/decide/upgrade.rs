@@ -226,7 +226,7 @@ pub(super) fn data_of_other_version<'v>(view: &'v View<'_>) -> Option<&'v Cluste
 }
 
 fn has_outdated_state(view: &View<'_>) -> bool {
-    let bundle = view.state.upgrades.attempt.as_ref().and_then(|it| it.bundle.as_ref());
+    let bundle = view.state.upgrades.attempt.as_ref().and_then(|attempt| attempt.bundle.as_ref());
     let is_upgraded = matches!((&view.local.data, bundle), (DataView::Cluster(data), Some(bundle))
         if data.system_identifier == bundle.system_identifier);
     (view.local.promise > view.state.epoch() || is_upgraded) && safety_rules().upgrade_known_state

@@ -28,7 +28,8 @@ impl Postgres {
     /// Rewinds and copies wait for the first checkpoint of a primary, so its failure is reported as that of the preparation.
     pub fn checkpoint_ended(&mut self, end: Result<Lsn, Diagnostic>, now: BootInstant) {
         let is_awaited = self.primary_prepared && !self.server.checkpoints.has_first;
-        let has_other_failure = self.failed.as_ref().is_some_and(|it| it.job != Job::Prepare);
+        let has_other_failure =
+            self.failed.as_ref().is_some_and(|failure| failure.job != Job::Prepare);
         match &end {
             _ if !is_awaited || has_other_failure => {}
             Ok(_) => self.failed = None,

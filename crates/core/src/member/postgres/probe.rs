@@ -63,7 +63,7 @@ impl Postgres {
         {
             self.server.replayed_at = Some(now);
         }
-        let was_complete = before.as_ref().is_none_or(|it| !it.lacks_tablespace);
+        let was_complete = before.as_ref().is_none_or(|server| !server.lacks_tablespace);
         self.inspect |= status.lacks_tablespace && was_complete;
         self.raise_disk_end(&status);
         self.server.unresponsive_since = None;
@@ -121,7 +121,8 @@ impl Postgres {
 
     /// Called after an attempt to end the queries that hold back the replay.
     pub fn unblocked(&mut self, have_ended: bool) {
-        let Some(status) = self.server.status.as_mut().filter(|it| it.replay == Replay::Blocked)
+        let Some(status) =
+            self.server.status.as_mut().filter(|server| server.replay == Replay::Blocked)
         else {
             return;
         };

@@ -8,7 +8,7 @@ use crate::text::plain;
 impl Blocker {
     fn row(&self) -> BlockerRow {
         let mut waiters: Vec<_> =
-            self.first_waiters.iter().map(|it| plain(&it.to_string())).collect();
+            self.first_waiters.iter().map(|session| plain(&session.to_string())).collect();
         let others = self.waiters.saturating_sub(waiters.len() as u64);
         waiters.extend((others > 0).then(|| format!("and {others} more")));
         BlockerRow {
@@ -32,8 +32,8 @@ pub(super) fn part(clients: Option<&Clients>) -> ClientsPart {
         value: clients.map(value),
         ..ClientFigure::default()
     };
-    let states = |it: &Clients| {
-        format!("{} active, {} idle in a transaction", it.active, it.idle_in_transaction)
+    let states = |clients: &Clients| {
+        format!("{} active, {} idle in a transaction", clients.active, clients.idle_in_transaction)
     };
     let level = match clients.and_then(Clients::problem) {
         Some(crate::status::Problem::LockWaits { stops_most: true, .. }) => Level::Error,
@@ -42,13 +42,13 @@ pub(super) fn part(clients: Option<&Clients>) -> ClientsPart {
     };
     ClientsPart {
         figures: vec![
-            figure("Commits per second", |it| it.commits_per_s),
+            figure("Commits per second", |clients| clients.commits_per_s),
             ClientFigure {
                 detail: clients.map(states).unwrap_or_default(),
-                ..figure("Sessions", |it| it.sessions)
+                ..figure("Sessions", |clients| clients.sessions)
             },
-            ClientFigure { level, ..figure("Waiting for a lock", |it| it.waiting) },
+            ClientFigure { level, ..figure("Waiting for a lock", |clients| clients.waiting) },
         ],
-        blockers: clients.iter().flat_map(|it| &it.blockers).map(Blocker::row).collect(),
+        blockers: clients.iter().flat_map(|clients| &clients.blockers).map(Blocker::row).collect(),
     }
 }

@@ -76,8 +76,8 @@ pub fn headline(state: &ClusterState, event: &Event) -> Option<String> {
             .events
             .iter()
             .rev()
-            .filter(|it| it.index < event.index && it.member == *former)
-            .find_map(|it| match &it.detail {
+            .filter(|earlier| earlier.index < event.index && earlier.member == *former)
+            .find_map(|event| match &event.detail {
                 EventDetail::LeaseReleased { reason } => {
                     Some(OutageCause::Released(reason.clone()))
                 }

@@ -99,9 +99,10 @@ impl ClusterView<'_> {
                 (Level::Info, format!("{state}{}", progress.unwrap_or_default()))
             }
             _ if member.has_stalled_stream => (Level::Warning, "gets no WAL".to_owned()),
-            state => {
-                (problems.iter().map(|it| it.level).max().unwrap_or_default(), state.to_string())
-            }
+            state => (
+                problems.iter().map(|advice| advice.level).max().unwrap_or_default(),
+                state.to_string(),
+            ),
         };
         let tag = |(name, value): (&String, &String)| {
             let mut tag = format!("{name}={value}");

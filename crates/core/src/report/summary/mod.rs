@@ -113,8 +113,9 @@ impl Situation {
 
     /// While the cluster accepts writes, the level is at least that of its worst problem.
     pub fn level(&self, report: &ClusterReport) -> Level {
-        let problems =
-            report.problems_without_advice().filter(|it| it.code != ProblemCode::Maintenance);
+        let problems = report
+            .problems_without_advice()
+            .filter(|problem| problem.code != ProblemCode::Maintenance);
         let worst = problems.map(|problem| Level::from(problem.severity)).max().unwrap_or_default();
         match self {
             Self::ClientsRefused
@@ -216,7 +217,8 @@ fn while_writable(report: &ClusterReport) -> Situation {
     let down = report.all_members().filter(|member| is_down(&member.state) && !member.fenced);
     let down: Vec<_> = down.map(|member| member.name.clone()).collect();
     let worst = report.problems_without_advice().next();
-    let of_leader = report.members.iter().filter(|it| it.leads()).flat_map(|it| &it.problems);
+    let of_leader =
+        report.members.iter().filter(|member| member.leads()).flat_map(|member| &member.problems);
     if of_leader.filter_map(Reported::known).any(Problem::refuses_clients) {
         Situation::ClientsRefused
     } else if report.problems.iter().any(|problem| problem.code == ProblemCode::ClientsBlocked) {

@@ -168,29 +168,35 @@ impl Writer<'_> {
         self.report
             .problems_without_advice()
             .take(count)
-            .map(|it| self.problem_sentence(it))
+            .map(|problem| self.problem_sentence(problem))
             .collect()
     }
 
     /// The leader's problems with these codes.
     fn of_leader(&self, codes: &[ProblemCode]) -> Vec<String> {
-        let is_meant =
-            |it: &&ProblemReport| it.member == self.report.leader && codes.contains(&it.code);
-        self.report.problems.iter().filter(is_meant).map(|it| self.problem_sentence(it)).collect()
+        let is_meant = |problem: &&ProblemReport| {
+            problem.member == self.report.leader && codes.contains(&problem.code)
+        };
+        self.report
+            .problems
+            .iter()
+            .filter(is_meant)
+            .map(|problem| self.problem_sentence(problem))
+            .collect()
     }
 
     /// The first errors, for a situation that would hide them. Most situations name the unreachable members themselves.
     fn further_errors(&self, with_unreachable: bool) -> Vec<String> {
-        let is_hidden = |it: &&ProblemReport| {
-            it.severity == Severity::Error
-                && (with_unreachable || it.code != ProblemCode::Unreachable)
+        let is_hidden = |problem: &&ProblemReport| {
+            problem.severity == Severity::Error
+                && (with_unreachable || problem.code != ProblemCode::Unreachable)
         };
         self.report
             .problems
             .iter()
             .filter(is_hidden)
             .take(2)
-            .map(|it| self.problem_sentence(it))
+            .map(|problem| self.problem_sentence(problem))
             .collect()
     }
 

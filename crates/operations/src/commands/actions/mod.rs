@@ -68,8 +68,9 @@ impl Action {
 
     pub fn parse(query: &str) -> Option<Self> {
         let mut fields: BTreeMap<String, String> = serde_urlencoded::from_str(query).ok()?;
-        let (name, kind) =
-            NAMES.into_iter().find(|(name, _)| fields.get("do").is_some_and(|it| it == name))?;
+        let (name, kind) = NAMES
+            .into_iter()
+            .find(|(name, _)| fields.get("do").is_some_and(|action| action == name))?;
         // The name appears in a command that the operator may paste into a shell.
         let member = fields.remove("member").unwrap_or_default();
         let is_name =
@@ -129,7 +130,7 @@ impl Action {
         let begun = async {
             backups::run(node, caller, Self::backup(node)?)
                 .await
-                .map_err(|it| it.message().to_owned())
+                .map_err(|status| status.message().to_owned())
         };
         let result = begun.await.map(|task| format!("{} has begun the {}", task.member, task.what));
         let done = result.is_ok();

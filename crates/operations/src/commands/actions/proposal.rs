@@ -75,8 +75,10 @@ impl Action {
 
     fn session_checks(&self, view: &ClusterView<'_>) -> Vec<Line> {
         let blocker = end_session::blocker(view, self.transaction);
-        let is_safe =
-            blocker.filter(|it| it.can_be_canceled).map(drop).ok_or("end the session instead");
+        let is_safe = blocker
+            .filter(|blocker| blocker.can_be_canceled)
+            .map(drop)
+            .ok_or("end the session instead");
         let mut checks = vec![condition(
             "it blocks other sessions",
             blocker.map(drop).ok_or(Unchanged::NotBlocking),

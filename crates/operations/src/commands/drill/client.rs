@@ -47,7 +47,7 @@ impl Client {
             loop {
                 let term = node.until(serving).await;
                 tokio::select! {
-                    Err(why) = write(&postgres, &term, &sender) => sender.send_modify(|it| it.last_error = why.to_string()),
+                    Err(why) = write(&postgres, &term, &sender) => sender.send_modify(|results| results.last_error = why.to_string()),
                     () = node.until(|view| (view.state.epoch() != term.epoch).then_some(())) => {}
                 }
                 sleep(PAUSE).await;
@@ -58,11 +58,15 @@ impl Client {
 
     /// Returns the leader that has acknowledged the commit.
     pub async fn commit_in_or_after(&self, epoch: Epoch) -> Term {
-        let find = |it: &Results| {
-            it.commits.last().map(|last| last.term.clone()).filter(|term| term.epoch >= epoch)
+        let find = |results: &Results| {
+            results.commits.last().map(|last| last.term.clone()).filter(|term| term.epoch >= epoch)
         };
         let mut results = self.results.clone();
-        let found = results.wait_for(|it| find(it).is_some()).await.ok().and_then(|it| find(&it));
+        let found = results
+            .wait_for(|results| find(results).is_some())
+            .await
+            .ok()
+            .and_then(|results| find(&results));
         match found {
             Some(term) => term,
             None => std::future::pending().await,
@@ -92,8 +96,8 @@ async fn write(
     let session = postgres.roles.client_session(&term.leader, ANSWER_LIMIT).await?;
     loop {
         let lsn = session.row(WRITE).await?.value(0, "a position")?;
-        results.send_modify(|it| {
-            it.commits.push(Commit { at: Instant::now(), term: term.clone(), lsn })
+        results.send_modify(|results| {
+            results.commits.push(Commit { at: Instant::now(), term: term.clone(), lsn })
         });
         sleep(PAUSE).await;
     }

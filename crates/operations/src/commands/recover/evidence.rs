@@ -25,7 +25,7 @@ impl Answering {
     }
 
     pub fn has_unusable_data(&self) -> bool {
-        self.status.as_ref().is_some_and(|it| it.data == Some(PeerData::Unusable))
+        self.status.as_ref().is_some_and(|status| status.data == Some(PeerData::Unusable))
     }
 }
 
@@ -43,11 +43,11 @@ pub(super) fn answering(
                 status_of(view, name, node).ok_or(MembershipRefusal::NotInspected(name.clone()))?,
             ),
         };
-        let has_data = |it: &&MemberStatus| {
-            it.system_identifier() == state.system_identifier()
-                && it.state != MemberState::Rewinding
+        let has_data = |status: &&MemberStatus| {
+            status.system_identifier() == state.system_identifier()
+                && status.state != MemberState::Rewinding
         };
-        let data_id = status.filter(has_data).map(|it| it.data_id);
+        let data_id = status.filter(has_data).map(|status| status.data_id);
         Ok(Answering {
             survivor: Survivor { name: name.clone(), data_id, has_log },
             status: status.cloned(),
@@ -64,7 +64,7 @@ fn status_of<'a>(
     node: NodeId,
 ) -> Option<&'a MemberStatus> {
     let valid = view.state.settings.timings().status_valid;
-    let received = view.peers.get(name).filter(|it| view.now.since(it.at) <= valid);
+    let received = view.peers.get(name).filter(|status| view.now.since(status.at) <= valid);
     let status = if name == view.me { view.own } else { &*received?.status };
     (status.node_id == node && status.data.is_some()).then_some(status)
 }
@@ -103,7 +103,9 @@ pub(super) async fn archive(
     for archived in &archives {
         if Some(archived.timeline()) == newest {
             let found = compare(node, state, members, archived).await;
-            best = std::cmp::max_by_key(best, found, |it| (it.replayed, it.warnings.len()));
+            best = std::cmp::max_by_key(best, found, |from_archive| {
+                (from_archive.replayed, from_archive.warnings.len())
+            });
         }
     }
     best.timeline =
@@ -159,7 +161,7 @@ async fn compare(
         (end.lsn.bytes_since(status.position.lsn) < status.backups.as_ref()?.free_bytes)
             .then_some(end)
     };
-    let best = statuses().map(|it| it.position).max();
+    let best = statuses().map(|status| status.position).max();
     let replayed = statuses().filter_map(replayable).max().filter(|end| Some(*end) > best);
     let last_commit = async |end| archived.last_commit(node, end).await.ok()?;
     let mut found = FromArchive::default();

@@ -97,7 +97,7 @@ async fn found_group(
     (plan.archived, plan.archived_timeline) =
         (archive.replayed.map(|(end, _)| end), archive.timeline);
     let mut response = plan::describe((&survey, surveyed_at), &members, (&plan, &archive), request);
-    response.other_side = rival.map(|it| it.member.0).unwrap_or_default();
+    response.other_side = rival.map(|rival| rival.member.0).unwrap_or_default();
     if request.dry_run {
         return Ok(response);
     }

@@ -22,12 +22,12 @@ pub(super) fn checked(
 ) -> Result<Plan, OperationError> {
     let state = &survey.newest.state;
     if let Some(name) =
-        request.lost.iter().find(|it| state.any_member(&it.as_str().into()).is_none())
+        request.lost.iter().find(|name| state.any_member(&name.as_str().into()).is_none())
     {
         return Err(OperationError::NoSuchMember { member: name.clone() });
     }
     let mut plan = Plan {
-        survivors: members.iter().map(|it| it.survivor.clone()).collect(),
+        survivors: members.iter().map(|answering| answering.survivor.clone()).collect(),
         lost: request.lost.iter().map(|name| name.as_str().into()).collect(),
         holder_is_stopped: request.holder_is_stopped,
         ..Plan::default()
@@ -36,7 +36,7 @@ pub(super) fn checked(
         plan.lost = plan.silent(state);
         // The leader of the side that is kept has all of its commits, so only the operator can give it up.
         let holder =
-            state.leader.as_ref().filter(|_| !request.keep.is_empty()).map(|it| &it.holder);
+            state.leader.as_ref().filter(|_| !request.keep.is_empty()).map(|record| &record.holder);
         plan.lost.retain(|name| Some(name) != holder);
     }
     plan.check(state).map_err(OperationError::Membership)?;
@@ -50,28 +50,35 @@ pub(super) fn describe(
     request: &RecoverRequest,
 ) -> RecoverResponse {
     let state = &survey.newest.state;
-    let of_member =
-        |it: &Answering| it.with_data().map(|status| (status.position, status.facts.last_commit));
+    let of_member = |answering: &Answering| {
+        answering.with_data().map(|status| (status.position, status.facts.last_commit))
+    };
     let best = members.iter().filter_map(of_member).chain(archive.replayed).max();
     let contact_age = survey.copies.values().filter_map(|copy| copy.contact_age).min();
     let last_contact = contact_age.map(|age| surveyed_at - age).or(state.last_renewal);
     // Without a time, the promise would say nothing.
     let loss = match last_contact {
         Some(_) => plan.loss(state),
-        None => {
-            Loss::NotReceivedBy(plan.candidates(state).into_iter().map(|it| it.member).collect())
-        }
+        None => Loss::NotReceivedBy(
+            plan.candidates(state).into_iter().map(|standby| standby.member).collect(),
+        ),
     };
-    let end_of = |it: &Answering| Some((it.survivor.name.clone(), it.with_data()?.position));
+    let end_of = |answering: &Answering| {
+        Some((answering.survivor.name.clone(), answering.with_data()?.position))
+    };
     let (after, leader) =
         state.after_recovery(plan, &members.iter().filter_map(end_of).collect::<Vec<_>>());
-    let of_strict_mode =
-        leader.filter(|_| !request.allow_async).and_then(|it| of_strict_mode(&after, plan, &it));
+    let of_strict_mode = leader
+        .filter(|_| !request.allow_async)
+        .and_then(|name| of_strict_mode(&after, plan, &name));
     let commits_wait = of_strict_mode.is_some();
     let mut warnings =
         if plan.overrules.is_none() { of_lost_members(state, plan) } else { Vec::new() };
     warnings.extend(
-        members.iter().filter_map(|it| of_survivor(&after, it)).chain(archive.warnings.clone()),
+        members
+            .iter()
+            .filter_map(|answering| of_survivor(&after, answering))
+            .chain(archive.warnings.clone()),
     );
     warnings.extend(
         archive
@@ -92,7 +99,9 @@ pub(super) fn describe(
     RecoverResponse {
         survivors: members
             .iter()
-            .map(|it| shown(it.survivor.name.0.clone(), of_member(it).unwrap_or_default()))
+            .map(|answering| {
+                shown(answering.survivor.name.0.clone(), of_member(answering).unwrap_or_default())
+            })
             .collect(),
         archive: archive.replayed.map(|end| shown(String::new(), end)),
         lost: plan.lost.iter().map(ToString::to_string).collect(),
@@ -130,13 +139,16 @@ fn of_later_commit((commit, contact): (WallTime, WallTime)) -> Option<String> {
 
 /// The warning if commits will wait after the recovery. `state` is the state after it.
 fn of_strict_mode(state: &ClusterState, plan: &Plan, leader: &MemberName) -> Option<String> {
-    let survivors =
-        plan.survivors.iter().map(|it| &it.name).filter(|it| state.members.contains_key(it));
+    let survivors = plan
+        .survivors
+        .iter()
+        .map(|survivor| &survivor.name)
+        .filter(|name| state.members.contains_key(name));
     let blocks = |leader: &MemberName| state.would_block_commits(leader, survivors.clone());
     let other_site = survivors
         .clone()
-        .filter(|it| !state.are_at_same_site(it, leader) && !blocks(it))
-        .find_map(|it| state.site_of(it));
+        .filter(|name| !state.are_at_same_site(name, leader) && !blocks(name))
+        .find_map(|name| state.site_of(name));
     let or_move = other_site
         .map(|site| format!(" at the site of {leader}, or until `howdah switchover --site {site}`"))
         .unwrap_or_default();
@@ -180,7 +192,7 @@ fn of_lost_members(state: &ClusterState, plan: &Plan) -> Vec<String> {
         list(&plan.lost)
     );
     let is_old = |name: &&MemberName| {
-        state.any_member(name).is_some_and(|it| it.feature_level < level::V0_3_0)
+        state.any_member(name).is_some_and(|member| member.feature_level < level::V0_3_0)
     };
     let old = plan.lost.iter().filter(is_old).map(|name| {
         format!("{name} runs an older version, which does not notice a recovery; upgrade it before it starts again")

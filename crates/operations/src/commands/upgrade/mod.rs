@@ -178,16 +178,16 @@ async fn follow(run: &Run, id: u64, mut events: EventReporter<'_>) -> Outcome {
     let mut paused_at = None;
     let mut failure = None;
     let look = |view: &ClusterView<'_>| {
-        events.report_if(view, |it| {
-            matches!(it.detail, EventDetail::Upgrade(_) | EventDetail::LeaderElected { .. })
+        events.report_if(view, |event| {
+            matches!(event.detail, EventDetail::Upgrade(_) | EventDetail::LeaderElected { .. })
         });
         let state = view.state;
         let is_serving = view.why_not_serving().is_none();
         let is_running = state.upgrades.begun == id && state.upgrades.is_running();
         let holds = view
             .leader()
-            .and_then(|it| view.recent_status(it))
-            .is_some_and(|it| it.proxy.handing_over);
+            .and_then(|name| view.recent_status(name))
+            .is_some_and(|status| status.proxy.handing_over);
         if is_running && (holds || !is_serving) {
             paused_at.get_or_insert_with(Instant::now);
         }

@@ -65,11 +65,11 @@ impl Examined {
         let all = futures::future::join_all(state.members.keys().map(of_member)).await;
         let all: AllFindings =
             self.answered(Precondition::NewVersionInstalled, all.into_iter().collect())?;
-        self.updates = all.get(leader).map(|it| it.updates.clone()).unwrap_or_default();
+        self.updates = all.get(leader).map(|findings| findings.updates.clone()).unwrap_or_default();
 
         let mut obstacles = survey.obstacles.clone();
         obstacles.extend(local.node.with_view(archive_obstacle));
-        obstacles.extend(by_member(&all, |it| &it.obstacles));
+        obstacles.extend(by_member(&all, |findings| &findings.obstacles));
         let notes = [survey.notes.clone(), local.node.with_view(stores_behind)].concat();
         let keeper = keeper(&state, &all, &request.keep_old);
         self.plan.keeper = keeper.clone().ok().flatten();
@@ -77,13 +77,14 @@ impl Examined {
             verdict(
                 Precondition::NewVersionInstalled,
                 unless_any(
-                    [by_member(&all, |it| &it.missing), other_formats(&all, leader)].concat(),
+                    [by_member(&all, |findings| &findings.missing), other_formats(&all, leader)]
+                        .concat(),
                     installed(&all, &survey),
                 ),
             ),
             verdict(
                 Precondition::ParametersAccepted,
-                unless_any(by_member(&all, |it| &it.refused), String::new()),
+                unless_any(by_member(&all, |findings| &findings.refused), String::new()),
             ),
             verdict(Precondition::AllIsCarriedOver, unless_any(obstacles, notes.join("\n"))),
             verdict(
@@ -114,9 +115,9 @@ impl Examined {
 
 impl Upgrade {
     pub(super) async fn examine(&self) -> Examined {
-        let hold_timeout =
-            Some(self.local.node.config.proxy.limits.hold_timeout).filter(|it| !it.is_zero());
-        let max_pause_ms = Some(self.request.max_pause_ms).filter(|it| *it > 0);
+        let hold_timeout = Some(self.local.node.config.proxy.limits.hold_timeout)
+            .filter(|timeout| !timeout.is_zero());
+        let max_pause_ms = Some(self.request.max_pause_ms).filter(|ms| *ms > 0);
         let max_pause_ms = max_pause_ms
             .unwrap_or(millis(hold_timeout.unwrap_or(DEFAULT_PAUSE)))
             .min(millis(LONGEST_PAUSE));
@@ -152,7 +153,8 @@ fn other_formats(all: &AllFindings, leader: &MemberName) -> Vec<String> {
 }
 
 fn installed(all: &AllFindings, survey: &Survey) -> String {
-    let versions: std::collections::BTreeSet<&str> = all.values().map(|it| &*it.version).collect();
+    let versions: std::collections::BTreeSet<&str> =
+        all.values().map(|findings| &*findings.version).collect();
     let versions = Vec::from_iter(versions).join(" or ");
     let extensions = survey.needs.extensions.len();
     format!("PostgreSQL {versions} on {}; extensions: {extensions}", list(all.keys()))
@@ -212,8 +214,9 @@ fn keeper(
             return Err(format!("{wanted} cannot keep the old data; {}", choices(&able)));
         }
         None => {
-            let is_quick = |it: &Findings| {
-                it.can_clone || it.has_room_for_copy && it.data_bytes < MAX_DEFAULT_COPY_BYTES
+            let is_quick = |findings: &Findings| {
+                findings.can_clone
+                    || findings.has_room_for_copy && findings.data_bytes < MAX_DEFAULT_COPY_BYTES
             };
             let quick = able
                 .iter()
@@ -221,8 +224,11 @@ fn keeper(
                 .map(|(name, _)| *name);
             // The cluster can best do without the standby that is least likely to lead.
             let rank = |name: &&MemberName| {
-                state.members.get(*name).map(|it| {
-                    (it.tags.nofailover || it.tags.nosync, -i64::from(it.tags.failover_priority))
+                state.members.get(*name).map(|member| {
+                    (
+                        member.tags.nofailover || member.tags.nosync,
+                        -i64::from(member.tags.failover_priority),
+                    )
                 })
             };
             let cause = if able.len() > 1 {
@@ -238,12 +244,15 @@ fn keeper(
         }
     };
     let is_synchronous = |name: &&MemberName| {
-        state.is_at_leaders_site(name) && state.members.get(*name).is_some_and(|it| !it.tags.nosync)
+        state.is_at_leaders_site(name)
+            && state.members.get(*name).is_some_and(|member| !member.tags.nosync)
     };
     let has_too_few = state.linking_standbys(keeper).filter(is_synchronous).count()
         < state.settings.sync_policy().count;
     match keeper.filter(|name| {
-        state.settings.is_strict() && has_too_few && all.get(*name).is_some_and(|it| !it.can_clone)
+        state.settings.is_strict()
+            && has_too_few
+            && all.get(*name).is_some_and(|findings| !findings.can_clone)
     }) {
         Some(name) => Err(format!(
             "with synchronous_mode_strict, commits would wait until {name} has copied its data; use --keep-old {NO_KEEPER}, or add a standby"
@@ -282,7 +291,7 @@ fn way_back(state: &ClusterState, all: &AllFindings, keeper: Option<&MemberName>
 fn rehearsed(survey: &Survey, rehearsal: &Rehearsal) -> String {
     let Survey { databases, relations, .. } = survey;
     let took = precise_duration(rehearsal.pg_upgrade_ms);
-    let warnings: String = rehearsal.warnings.iter().flat_map(|it| ["\n", it]).collect();
+    let warnings: String = rehearsal.warnings.iter().flat_map(|warning| ["\n", warning]).collect();
     let left_out = rehearsal
         .left_out
         .as_ref()

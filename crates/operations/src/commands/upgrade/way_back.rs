@@ -64,7 +64,8 @@ fn discarded(view: &ClusterView<'_>, last: &Upgraded, keeper: &MemberName) -> St
         .unwrap_or_default();
     let wal = size(end.bytes_since(last.bundle.new_end));
     let others = list(state.members.keys().filter(|name| *name != keeper));
-    let of_leader = view.last_status_of_leader().into_iter().flat_map(|it| &it.facts.logical_slots);
+    let of_leader =
+        view.last_status_of_leader().into_iter().flat_map(|status| &status.facts.logical_slots);
     let slots: BTreeSet<&str> =
         state.settings.slots.keys().chain(of_leader).map(String::as_str).collect();
     let slots = match Vec::from_iter(slots).join(", ") {

@@ -180,9 +180,9 @@ pub fn planned(settings: &PgSettings) -> Result<BTreeMap<String, (String, SetBy)
         .chain([("wal_receiver_timeout", format!("{MEMBER_TIMEOUT_S}s"))]);
     let forced = forced(settings, &Dynamic::isolated(), &user)?.into_iter();
     let mut all: BTreeMap<_, _> =
-        defaults.map(|(name, it)| (name.to_owned(), (it, SetBy::Default))).collect();
-    all.extend(user.into_iter().map(|(name, it)| (name, (it, SetBy::User))));
-    all.extend(forced.map(|(name, it)| (name.to_owned(), (it, SetBy::Howdah))));
+        defaults.map(|(name, value)| (name.to_owned(), (value, SetBy::Default))).collect();
+    all.extend(user.into_iter().map(|(name, value)| (name, (value, SetBy::User))));
+    all.extend(forced.map(|(name, value)| (name.to_owned(), (value, SetBy::Howdah))));
     Ok(all)
 }
 

@@ -228,7 +228,7 @@ impl PgSettings {
         let own = self.socket_dir.display().to_string();
         let others = self.more_socket_dirs.iter().filter(|dir| **dir != own);
         let sockets: Vec<String> =
-            [&own].into_iter().chain(others).map(|it| socket_list_entry(it)).collect();
+            [&own].into_iter().chain(others).map(|dir| socket_list_entry(dir)).collect();
         let mut pinned = vec![
             ("listen_addresses", self.listen.clone()),
             ("port", self.port.to_string()),

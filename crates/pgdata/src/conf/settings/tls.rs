@@ -64,11 +64,11 @@ pub fn unreadable_files(
     parameters: &BTreeMap<String, String>,
     data_dir: &Path,
 ) -> Vec<(&'static str, String)> {
-    if parameters.get("ssl").is_some_and(|it| super::boolean(it) == Some(false)) {
+    if parameters.get("ssl").is_some_and(|value| super::boolean(value) == Some(false)) {
         return Vec::new();
     }
     let unreadable = |name: &'static str| {
-        let path = data_dir.join(parameters.get(name).filter(|it| !it.is_empty())?);
+        let path = data_dir.join(parameters.get(name).filter(|value| !value.is_empty())?);
         let why = std::fs::File::open(&path).err()?;
         Some((name, format!("cannot read {}: {why}", path.display())))
     };

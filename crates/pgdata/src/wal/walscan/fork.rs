@@ -19,13 +19,16 @@ impl WalScan<'_> {
     /// Completes such files from their parents, if a scan that begins at `from` has ended at `end`, before a fork point. A WAL
     /// receiver may be running, because it would write the same bytes. Returns whether anything was written.
     pub fn complete_first_segments(&self, from: Position, end: Lsn) -> Result<bool, FileError> {
-        let children = self.history.iter().skip(1).map(|it| it.timeline).chain([self.timeline]);
+        let children =
+            self.history.iter().skip(1).map(|entry| entry.timeline).chain([self.timeline]);
         let mut has_written = false;
         for (nth, (parent, child)) in self.history.iter().zip(children).enumerate() {
             let is_ahead = end < parent.end && from.timeline <= parent.timeline;
             let Some(target) = self.file(child, parent.end).filter(|_| is_ahead) else { continue };
-            let Some(source) =
-                self.history[..=nth].iter().rev().find_map(|it| self.file(it.timeline, parent.end))
+            let Some(source) = self.history[..=nth]
+                .iter()
+                .rev()
+                .find_map(|entry| self.file(entry.timeline, parent.end))
             else {
                 continue;
             };
@@ -38,7 +41,7 @@ impl WalScan<'_> {
             if first < last {
                 let mut bytes = vec![0; (last - first) as usize];
                 File::open(&source)
-                    .and_then(|it| it.read_exact_at(&mut bytes, first - segment))
+                    .and_then(|file| file.read_exact_at(&mut bytes, first - segment))
                     .context("read", &source)?;
                 let file = OpenOptions::new().write(true).open(&target).context("open", &target)?;
                 file.write_all_at(&bytes, first - segment)

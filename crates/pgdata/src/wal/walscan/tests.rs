@@ -324,7 +324,7 @@ fn an_incomplete_first_segment_of_a_timeline_is_completed_up_to_the_fork() {
         bytes.resize(SEGMENT as usize, 0);
         std::fs::write(dir.path().join(segment_name(Timeline(2), 2, SEGMENT)), bytes).unwrap();
         let (scan, from) = (scan(dir.path(), &history, 2), position(1, from));
-        let end = || scan.disk_end(from).map_or(Position::default(), |it| it.position);
+        let end = || scan.disk_end(from).map_or(Position::default(), |disk_end| disk_end.position);
         assert!(scan.complete_first_segments(from, end().lsn).unwrap(), "{received}");
         assert_eq!(end(), position(1, fork), "{received}");
         assert!(!scan.complete_first_segments(from, end().lsn).unwrap());

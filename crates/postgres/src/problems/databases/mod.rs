@@ -116,8 +116,10 @@ impl Databases {
         let state = postgres.state();
         let me = &postgres.context.config.name;
         // When the indexes are rebuilt for another member's libraries, this member is the one that differs.
-        let differs = state.members.values().any(|it| it.tags.has_fault(Unfit::OtherCollation));
-        let has_fault = |kind| state.members.get(me).is_some_and(|it| it.tags.has_fault(kind));
+        let differs =
+            state.members.values().any(|member| member.tags.has_fault(Unfit::OtherCollation));
+        let has_fault =
+            |kind| state.members.get(me).is_some_and(|member| member.tags.has_fault(kind));
         let period =
             match differs || has_fault(Unfit::MissingExtension) || has_fault(Unfit::BrokenDatabase)
             {
@@ -200,12 +202,15 @@ impl Databases {
 
     fn report(&self, postgres: &LocalPostgres) {
         let all = || self.known.iter();
-        let broken: Vec<(String, &String)> =
-            all().filter_map(|(name, it)| Some((plain(name), it.failure.as_ref()?))).collect();
-        let collation = all().find_map(|(_, it)| it.collation.clone());
+        let broken: Vec<(String, &String)> = all()
+            .filter_map(|(name, database)| Some((plain(name), database.failure.as_ref()?)))
+            .collect();
+        let collation = all().find_map(|(_, database)| database.collation.clone());
         let missing: BTreeMap<&String, &String> = all()
             .rev()
-            .flat_map(|(name, it)| it.missing_extensions.iter().map(move |one| (one, name)))
+            .flat_map(|(name, database)| {
+                database.missing_extensions.iter().map(move |one| (one, name))
+            })
             .collect();
         postgres.checks.update_findings(|findings| {
             // An earlier agent may have found a fault in a database of which this one knows nothing yet.

@@ -54,7 +54,7 @@ impl From<SessionError> for Failure {
     fn from(error: SessionError) -> Self {
         // A conflict with the replay, a lack of resources, a lock, or a time limit.
         let is_passing =
-            |code: &str| ["40", "53", "55P03", "57"].iter().any(|it| code.starts_with(it));
+            |code: &str| ["40", "53", "55P03", "57"].iter().any(|class| code.starts_with(class));
         match error {
             SessionError::Statement { code, message, .. } if !is_passing(&code) => {
                 Self::Broken(message)

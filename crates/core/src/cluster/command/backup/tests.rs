@@ -154,7 +154,10 @@ fn only_the_current_epoch_advances_the_archive_and_a_gap_requires_a_new_backup()
     assert_eq!(apply(&mut state, archived(1, Progress::ByLeader)), outdated);
     end(&mut state, true, 6);
     assert_eq!(run_due(&mut state, Slots::default(), 7, true), Some((BACKUP, 1)));
-    assert_eq!(state.backups.archive.map(|it| (it.gap, it.needs_backup)), Some((None, false)));
+    assert_eq!(
+        state.backups.archive.map(|archive| (archive.gap, archive.needs_backup)),
+        Some((None, false))
+    );
 }
 
 #[test]
@@ -166,7 +169,10 @@ fn the_last_success_is_kept_however_many_tasks_fail() {
         end(&mut state, nth == 0, nth);
     }
     assert_eq!(
-        (state.backups.results.len(), state.backups.last_success(&BACKUP).map(|it| it.run.id)),
+        (
+            state.backups.results.len(),
+            state.backups.last_success(&BACKUP).map(|success| success.run.id)
+        ),
         (20, Some(1))
     );
 }
@@ -224,7 +230,10 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
 
     // The failed restore has used number 2.
     assert_eq!(state.timelines.chain(), [(Timeline(1), Some(Lsn(150))), (Timeline(3), None)]);
-    assert_eq!(state.followable().map(|it| (it.holder.as_str(), it.epoch)), Some(("n2", Epoch(2))));
+    assert_eq!(
+        state.followable().map(|record| (record.holder.as_str(), record.epoch)),
+        Some(("n2", Epoch(2)))
+    );
     assert!(state.timelines.diverges_at(Position { lsn: Lsn(900), ..START }, &[]).is_some());
     assert_eq!((state.fenced.len(), state.timelines.next_free()), (1, Timeline(4)));
 }

@@ -132,7 +132,7 @@ fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
     // Shortly after a change of the upstream server, its status and the errors of PostgreSQL can be outdated.
     let is_stuck = view.now >= view.local.pg_since + view.timings.status_valid;
     let (_, theirs) =
-        of_upstream(view).filter(|(it, _)| *it == data.system_identifier && is_stuck)?;
+        of_upstream(view).filter(|(system, _)| *system == data.system_identifier && is_stuck)?;
     let end = Position { timeline: data.disk_end?.timeline, lsn: pg.replayed };
     if (WalLine { end, history: data.history.clone() }).is_abandoned_by(&theirs) {
         return Some(CloneCause::AbandonedBySource);
@@ -155,8 +155,9 @@ fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
 
 fn running(view: &View<'_>, data: &ClusterData, pg: &RunningPg) -> Decision {
     let upstream = upstream(view);
-    let other_system =
-        of_upstream(view).map(|(it, _)| it).filter(|it| *it != data.system_identifier);
+    let other_system = of_upstream(view)
+        .map(|(system, _)| system)
+        .filter(|system| *system != data.system_identifier);
     let reason = match (&upstream, other_system) {
         (None, _) => Reason::AwaitsStandbyLeader,
         (_, Some(found)) => Reason::SourceIsOtherSystem { found, own: data.system_identifier },

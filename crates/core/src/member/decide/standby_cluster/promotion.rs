@@ -46,7 +46,11 @@ fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<Next, StandbyRef
     let act = |action| Decision::act(action, Reason::PreparesPromotion);
     let source = &view.local.source;
     let examine = act(Action::ExamineSource(Some(accepts)));
-    let current = source.last.as_ref().map(|(it, _)| it).filter(|it| it.promotion == Some(attempt));
+    let current = source
+        .last
+        .as_ref()
+        .map(|(circumstances, _)| circumstances)
+        .filter(|circumstances| circumstances.promotion == Some(attempt));
     let (Some(circumstances), Some(verdict)) = (current, source.verdict(accepts)) else {
         return Ok(Next::Act(examine));
     };
@@ -76,9 +80,10 @@ fn member_with_more_wal<'a>(
     report: &SourceReport,
 ) -> Option<&'a MemberName> {
     view.state.members.keys().find(|name| {
-        let peer = view.recent_peer(name).filter(|it| it.data == Some(PeerData::Cluster(system)));
+        let peer =
+            view.recent_peer(name).filter(|peer| peer.data == Some(PeerData::Cluster(system)));
         // The received WAL can end within a record.
-        let end = peer.and_then(|it| Some(Position { lsn: it.replayed?, ..it.position }));
+        let end = peer.and_then(|peer| Some(Position { lsn: peer.replayed?, ..peer.position }));
         end.is_some_and(|end| end > report.own.end && end.lsn != report.own.end.lsn)
             && !view.state.fenced.contains(name)
     })

@@ -16,21 +16,26 @@ fn findings(state: &ClusterState, change: impl Fn(&str, &mut Findings)) -> AllFi
 fn a_keeper_is_the_default_only_if_the_cluster_can_do_without_it() {
     let mut state = named("healthy").view().state.clone();
     let chosen = |state: &ClusterState, wanted, change: fn(&str, &mut Findings)| {
-        keeper(state, &findings(state, change), wanted).map(|it| it.unwrap_or_default().0)
+        keeper(state, &findings(state, change), wanted).map(|found| found.unwrap_or_default().0)
     };
-    let large = |_: &str, it: &mut Findings| it.data_bytes = 11 << 30;
+    let large = |_: &str, findings: &mut Findings| findings.data_bytes = 11 << 30;
     assert_eq!(chosen(&state, "", |_, _| ()).unwrap(), "n3");
-    assert_eq!(chosen(&state, "", |name, it| it.has_room_for_copy = name != "n3").unwrap(), "n2");
+    assert_eq!(
+        chosen(&state, "", |name, findings| findings.has_room_for_copy = name != "n3").unwrap(),
+        "n2"
+    );
     assert_eq!(chosen(&state, "none", |_, _| ()).unwrap(), "");
     assert!(chosen(&state, "", large).unwrap_err().ends_with("--keep-old and one of n2, n3"));
     assert_eq!(chosen(&state, "n2", large).unwrap(), "n2");
     assert_eq!(
-        chosen(&state, "", |_, it| (it.data_bytes, it.can_clone) = (1 << 40, true)).unwrap(),
+        chosen(&state, "", |_, findings| (findings.data_bytes, findings.can_clone) =
+            (1 << 40, true))
+        .unwrap(),
         "n3"
     );
     assert!(chosen(&state, "n1", |_, _| ()).unwrap_err().starts_with("n1 cannot keep"));
     assert!(
-        chosen(&state, "n2", |_, it| it.has_room_for_copy = false)
+        chosen(&state, "n2", |_, findings| findings.has_room_for_copy = false)
             .unwrap_err()
             .contains("lacks room")
     );
@@ -57,10 +62,10 @@ fn a_refused_pause_names_a_limit_that_suffices() {
 
 #[test]
 fn what_several_members_lack_is_said_once() {
-    let all = findings(named("healthy").view().state, |name, it| {
-        it.missing.extend((name != "n2").then(|| "postgis is missing".to_owned()));
+    let all = findings(named("healthy").view().state, |name, findings| {
+        findings.missing.extend((name != "n2").then(|| "postgis is missing".to_owned()));
     });
-    assert_eq!(by_member(&all, |it| &it.missing), ["n1, n3: postgis is missing"]);
+    assert_eq!(by_member(&all, |findings| &findings.missing), ["n1, n3: postgis is missing"]);
 }
 
 #[test]
