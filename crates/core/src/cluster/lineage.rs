@@ -219,13 +219,11 @@ impl Timelines {
     pub fn foreign_from(&self, position: Position, history: &[HistoryEntry]) -> Option<Position> {
         let foreign = !self.is_known(position.timeline)
             || self.differs_from_recorded(position.timeline, history);
-        match history.split_last().filter(|_| foreign) {
-            Some((HistoryEntry { timeline, end }, earlier)) => {
-                let begins_at = Position { timeline: *timeline, lsn: *end };
-                Self::shared_end(&self.chain(), begins_at, earlier)
-            }
-            None => self.diverges_at(position, history),
+        if foreign && let Some((fork, earlier)) = history.split_last() {
+            let begins_at = Position { timeline: fork.timeline, lsn: fork.end };
+            return Self::shared_end(&self.chain(), begins_at, earlier);
         }
+        self.diverges_at(position, history)
     }
 
     /// Whether an unrecorded timeline continues the chain. If it was granted, it results from a promotion that

@@ -116,8 +116,10 @@ impl PeerView {
 
     /// The WAL that this standby has received, but not replayed.
     pub fn backlog_bytes(&self) -> u64 {
-        let replayed = self.replayed.filter(|_| self.in_recovery);
-        replayed.map_or(0, |replayed| self.position.lsn.bytes_since(replayed))
+        match self.replayed {
+            Some(replayed) if self.in_recovery => self.position.lsn.bytes_since(replayed),
+            _ => 0,
+        }
     }
 
     /// Whether its replay would delay its promotion, or its connection to a new leader.

@@ -166,11 +166,15 @@ impl Ballot {
             why.convert_for(level);
         }
         if level < V0_3_0 {
-            (self.unknown_origin, self.restarted, self.other_collation) = (false, false, false);
+            self.unknown_origin = false;
+            self.restarted = false;
+            self.other_collation = false;
             self.lacks_slot = false;
         }
         if level < crate::level::V0_4_0 {
-            (self.written_to, self.backlog, self.lacks_extension) = (None, 0, false);
+            self.written_to = None;
+            self.backlog = 0;
+            self.lacks_extension = false;
         }
         if level < crate::level::V0_6_0 {
             self.unfit = None;

@@ -117,8 +117,10 @@ impl Plan {
             let name = state.members.get_key_value(&survivor.name)?.0;
             let may_lead = state.restrictions(name).permit_leading()
                 && !state.is_unfit_for(name, super::Unfit::OtherCollation);
-            let data_id = survivor.data_id.filter(|_| may_lead || state.feature_level >= V0_4_0)?;
-            Some(Standby { member: survivor.name.clone(), data_id })
+            if !may_lead && state.feature_level < V0_4_0 {
+                return None;
+            }
+            Some(Standby { member: survivor.name.clone(), data_id: survivor.data_id? })
         };
         self.survivors().filter_map(candidate).collect()
     }
@@ -134,8 +136,9 @@ impl Plan {
             return Err(MembershipRefusal::Silent(unlisted));
         }
         let has_data = self.survivors().any(|survivor| survivor.data_id.is_some());
-        let Some(record) = state.leader.as_ref().filter(|_| has_data) else {
-            return Err(MembershipRefusal::NoSurvivorWithData);
+        let record = match &state.leader {
+            Some(record) if has_data => record,
+            _ => return Err(MembershipRefusal::NoSurvivorWithData),
         };
         if self.candidates(state).is_empty() {
             return Err(MembershipRefusal::NoSurvivorMayLead);
@@ -241,21 +244,25 @@ impl ClusterState {
         let mut state = self.successor(group, group.now.max(last_lease), knew_of_pause);
         let survivors: BTreeSet<_> =
             plan.survivors().map(|survivor| survivor.name.clone()).collect();
-        let candidates = plan.candidates(self).into_iter().map(|standby| standby.member);
+        let candidates: BTreeSet<_> =
+            plan.candidates(self).into_iter().map(|standby| standby.member).collect();
+
+        // The lost majority may have used further timelines and epochs, so a range of both is skipped (rule S12).
         let last_used = (self.timelines.next_free().0 - 1).max(plan.archived_timeline.0);
-        // The other side has skipped numbers, too, and has used those after them.
+        // A group that this one overrules has skipped numbers, too, and has used those after them.
         let skipped = TIMELINES_SKIPPED * if plan.overrules.is_some() { 3 } else { 1 };
         let last_skipped = Timeline(last_used.saturating_add(skipped));
         if let Some(recovery) = &mut state.recovery {
-            recovery.candidates = candidates.filter(|_| safety_rules().recovery_ballots).collect();
-            (recovery.awaited, recovery.survivors) = (survivors.clone(), survivors);
+            recovery.candidates =
+                if safety_rules().recovery_ballots { candidates.clone() } else { BTreeSet::new() };
+            recovery.awaited = survivors.clone();
+            recovery.survivors = survivors;
             if self.feature_level >= V0_4_0 {
-                (recovery.archived, recovery.last_skipped) = (plan.archived, Some(last_skipped));
+                recovery.archived = plan.archived;
+                recovery.last_skipped = Some(last_skipped);
             }
         }
-        state.continue_at_site_of(
-            &plan.candidates(self).into_iter().map(|standby| standby.member).collect(),
-        );
+        state.continue_at_site_of(&candidates);
         state.overruled.extend(plan.overrules.map(|other| (other, group.now)));
         let epoch = Epoch(self.epoch().0.saturating_add(EPOCHS_SKIPPED));
         if safety_rules().recovery_skips_timelines {
@@ -279,12 +286,17 @@ impl ClusterState {
         let waits = safety_rules().recovery_waits;
         if let Some(record) = &mut self.leader {
             record.state = if waits { LeaseState::Held } else { LeaseState::Released };
-            (record.epoch, record.incarnation, record.renewals) = (epoch, Incarnation(0), 1);
+            record.epoch = epoch;
+            record.incarnation = Incarnation(0);
+            record.renewals = 1;
             record.ttl_ms = record.ttl_ms.max(self.settings.lease_ms());
-            (record.evicted, record.node_replaced, record.paused) = (true, true, false);
+            record.evicted = true;
+            record.node_replaced = true;
+            record.paused = false;
             record.support = None;
         }
-        (self.election, self.transfer) = (None, None);
+        self.election = None;
+        self.transfer = None;
         let candidate = None;
         let allow_data_loss = true;
         let holder_is_stopped = true;
@@ -356,7 +368,7 @@ impl ClusterState {
     pub(crate) fn note_survivor(&mut self, name: &MemberName) {
         let was_awaited =
             self.recovery.as_mut().is_some_and(|recovery| recovery.awaited.remove(name));
-        if let Some(record) = self.leader.as_mut().filter(|_| was_awaited) {
+        if was_awaited && let Some(record) = &mut self.leader {
             record.renewals += 1;
         }
     }

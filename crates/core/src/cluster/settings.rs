@@ -191,10 +191,15 @@ impl Settings {
     /// `None` if elections wait for the lease. That is the default with asynchronous replication, where a needless
     /// failover loses commits.
     pub fn failover_after(&self) -> Option<Duration> {
-        let default = (self.synchronous_mode != Mode::Off).then(|| self.timings().failover_after);
-        let time = self.failover_after.ms.map(Duration::from_millis).or(default)?;
-        ((FAILOVER_AFTER_MIN..self.ttl()).contains(&time) && self.failover_delay.is_none())
-            .then_some(time)
+        if !self.failover_delay.is_none() {
+            return None;
+        }
+        let time = match self.failover_after.ms {
+            Some(ms) => Duration::from_millis(ms),
+            None if self.synchronous_mode == Mode::Off => return None,
+            None => self.timings().failover_after,
+        };
+        (FAILOVER_AFTER_MIN..self.ttl()).contains(&time).then_some(time)
     }
 
     /// The time limits that follow from these settings. A lease can still have another `ttl`; see

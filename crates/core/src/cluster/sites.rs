@@ -43,7 +43,10 @@ impl ClusterState {
     /// Each site with its members, including witnesses; empty if the cluster has no sites.
     pub fn members_by_site(&self) -> BTreeMap<&str, Vec<&MemberName>> {
         let mut sites: BTreeMap<&str, Vec<&MemberName>> = BTreeMap::new();
-        for (name, member) in self.all_members().filter(|_| self.sites.is_some()) {
+        if self.sites.is_none() {
+            return sites;
+        }
+        for (name, member) in self.all_members() {
             sites.entry(member.tags.site()).or_default().push(name);
         }
         sites
@@ -119,11 +122,11 @@ impl ClusterState {
     /// Whether the member must keep its site, although its tags name this one. The leader would otherwise move the cluster
     /// without a switchover, and the active site could be left without a server. A change that ends the sites is permitted.
     pub fn must_keep_site(&self, member: &MemberName, tags: &Tags) -> bool {
-        let known = self.members.get(member).filter(|_| self.tag_names_sites());
-        let Some(site) = known.map(|member| member.tags.site()).filter(|site| *site != tags.site())
-        else {
+        let Some(known) = self.members.get(member) else { return false };
+        let site = known.tags.site();
+        if !self.tag_names_sites() || site == tags.site() {
             return false;
-        };
+        }
         let leads = self.leader.as_ref().is_some_and(|record| record.holder == *member)
             || self.feature_level >= V0_5_0 && self.standby_leader() == Some(member);
         let is_last = self.active_site() == Some(site) && self.servers_at(site).eq([member]);
@@ -186,7 +189,10 @@ impl ClusterState {
             self.sites = None;
             return;
         }
-        if let Some(leader) = self.standby_leader().filter(|_| self.feature_level >= V0_5_0) {
+        // A standby cluster has no lease, so its standby leader decides.
+        if self.feature_level >= V0_5_0
+            && let Some(leader) = self.standby_leader()
+        {
             let active = self.site_of(leader).or(self.active_site()).map(str::to_owned);
             self.sites = Some(Sites { active, next: None });
         }
@@ -197,10 +203,11 @@ impl ClusterState {
         if !is_open && safety_rules().site_moves_last {
             return self.permit_site_of(&holder);
         }
-        let before = self.sites.replace(Sites { active: site.clone(), next: None });
-        if let Some(site) = site.filter(|site| {
-            before.and_then(|sites| sites.active).is_some_and(|active| active != *site)
-        }) {
+        let previous = self.active_site().map(str::to_owned);
+        self.sites = Some(Sites { active: site.clone(), next: None });
+        if let Some(site) = site
+            && previous.is_some_and(|previous| previous != site)
+        {
             let at = self.events.back().map(|event| event.at).unwrap_or_default();
             self.record_event(index, at, &holder, EventDetail::SiteActive(site));
         }
@@ -210,8 +217,8 @@ impl ClusterState {
     pub(super) fn continue_at_site_of(&mut self, survivors: &BTreeSet<MemberName>) {
         let sites: Vec<&str> = survivors.iter().filter_map(|name| self.site_of(name)).collect();
         let kept = self.active_site().filter(|site| sites.contains(site));
-        if let Some(site) =
-            kept.or(sites.first().copied()).filter(|_| safety_rules().recovery_moves_site)
+        if safety_rules().recovery_moves_site
+            && let Some(site) = kept.or(sites.first().copied())
         {
             self.sites = Some(Sites { active: Some(site.to_owned()), next: None });
         }

@@ -204,7 +204,10 @@ impl ClusterState {
     /// The time limits that follow from the settings; `None` before the Raft group is founded. A longer `ttl` applies
     /// only when the holder has renewed its lease with it.
     pub fn timings(&self) -> Option<Timings> {
-        let settings = Some(&self.settings).filter(|_| self.cluster_id != ClusterId(0))?;
+        if self.cluster_id == ClusterId(0) {
+            return None;
+        }
+        let settings = &self.settings;
         let timings =
             |ttl_ms| Timings::for_profile(settings.profile, Duration::from_millis(ttl_ms)).ok();
         let of_lease = self.held().and_then(|record| timings(record.ttl_ms.min(settings.ttl_ms)));

@@ -168,39 +168,58 @@ impl ClusterState {
         if let Some(successor) = successor {
             return Some(self.meet_successor(own, successor, greeting));
         }
+        // Neither group is the successor of the other, so they are rivals (rule S13).
         let theirs = theirs?;
         let standing = &greeting.standing;
         let has_dismissed_us = standing.rejects == Some(ours.group);
         let rival = Rival { has_dismissed_us, ..rival(theirs, &greeting.member, greeting) };
         let is_usurper =
             self.is_usurper(own, greeting) && !ours.overruled.contains_key(&theirs.group);
-        match (has_dismissed_us || is_usurper, ours.awaits_data) {
-            (true, true) => Some(Reaction::Join(theirs.clone())),
-            (true, false) => Some(Reaction::Stop(rival)),
-            (false, _) => standing.is_stopped.then_some(Reaction::Report(rival)),
+        if has_dismissed_us || is_usurper {
+            // A group that has no data yet loses nothing by giving way.
+            return Some(if ours.awaits_data {
+                Reaction::Join(theirs.clone())
+            } else {
+                Reaction::Stop(rival)
+            });
         }
+        standing.is_stopped.then_some(Reaction::Report(rival))
     }
 
+    /// A node follows a successor only if nothing contradicts the operator who has founded it (rule S13).
     fn meet_successor(&self, own: Own<'_>, theirs: &Succession, greeting: &Greeting) -> Reaction {
         let has_outlived = self.has_outlived(own, theirs) && safety_rules().outlived;
         let is_dismissed =
             self.has_dismissed_founder(theirs, greeting, has_outlived) && safety_rules().dismissed;
         let founder = theirs.founders.last();
+
+        // The successor was founded by mistake: on a machine that this group had removed, or without data while this group
+        // was working.
+        if is_dismissed || has_outlived && theirs.awaits_data {
+            return Reaction::Reject {
+                group: theirs.group,
+                must_stop: has_outlived || theirs.awaits_data,
+            };
+        }
+
+        // Both groups have continued, so only an operator can choose.
+        if has_outlived {
+            let greeter_is_in_it = greeting.standing.group.as_ref() == Some(theirs);
+            let member = match founder {
+                Some(founder) if !greeter_is_in_it => &founder.member,
+                _ => &greeting.member,
+            };
+            return Reaction::Stop(rival(theirs, member, greeting));
+        }
+
+        // `howdah adopt` has run on a member with an older log than this one.
         let has_newer_log = founder.is_some_and(|founder| {
             founder.predecessor == self.cluster_id && founder.last_entry < own.last_entry
         });
-        if is_dismissed || has_outlived && theirs.awaits_data {
-            Reaction::Reject { group: theirs.group, must_stop: has_outlived || theirs.awaits_data }
-        } else if has_outlived {
-            let is_theirs = greeting.standing.group.as_ref() == Some(theirs);
-            let member =
-                founder.filter(|_| !is_theirs).map_or(&greeting.member, |founder| &founder.member);
-            Reaction::Stop(rival(theirs, member, greeting))
-        } else if theirs.awaits_data && has_newer_log && !self.is_witness(own.member) {
-            Reaction::AdoptAgain(theirs.at)
-        } else {
-            Reaction::Join(theirs.clone())
+        if theirs.awaits_data && has_newer_log && !self.is_witness(own.member) {
+            return Reaction::AdoptAgain(theirs.at);
         }
+        Reaction::Join(theirs.clone())
     }
 
     /// Those since the last group that both have in common.
@@ -230,7 +249,7 @@ impl ClusterState {
         has_outlived: bool,
     ) -> bool {
         if theirs.founders.is_empty() {
-            // That machine has missed the upgrade of all members.
+            // Only older versions name no founder, so the founder's machine has missed the upgrade of all members.
             let is_outdated = has_outlived && self.feature_level >= crate::level::V0_4_0;
             return is_outdated || self.membership.removed.contains(&greeting.member);
         }
@@ -258,7 +277,7 @@ impl ClusterState {
 fn rival(group: &Succession, member: &MemberName, greeting: &Greeting) -> Rival {
     let is_theirs =
         greeting.standing.group.as_ref().is_some_and(|succession| succession.group == group.group);
-    let last_renewal = greeting.standing.last_renewal.filter(|_| is_theirs);
+    let last_renewal = if is_theirs { greeting.standing.last_renewal } else { None };
     Rival { group: group.clone(), member: member.clone(), last_renewal, has_dismissed_us: false }
 }
 

@@ -58,7 +58,10 @@ impl Tags {
 /// These tags are in `other`, so that version 0.1.0 stores the same record.
 impl Tags {
     pub fn replicatefrom(&self) -> Option<MemberName> {
-        let name = self.other.get("replicatefrom").filter(|_| !self.nostream())?;
+        if self.nostream() {
+            return None;
+        }
+        let name = self.other.get("replicatefrom")?;
         (!name.is_empty()).then(|| name.as_str().into())
     }
 

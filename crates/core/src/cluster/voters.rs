@@ -68,6 +68,24 @@ pub fn is_complete(state: &ClusterState, nodes: &[Node], leader: NodeId) -> bool
     group.voters().count() >= group.size(&permitted)
 }
 
+/// Decides which node gets the next vote. The first field that differs decides, and the higher value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VoteRank {
+    is_healthy: bool,
+    /// A single voter is the leader, so that the other member can fail without an outage.
+    leads_as_single_voter: bool,
+    may_lead_as_single_voter: bool,
+    /// The votes are spread over the sites, and then over the zones.
+    voters_at_site: Reverse<usize>,
+    site_has_server: bool,
+    is_not_delayed: bool,
+    voters_in_zone: Reverse<usize>,
+    /// The last three fields avoid needless changes of the group.
+    votes: bool,
+    responds: bool,
+    leads_raft: bool,
+}
+
 /// The members that get the votes in this state. `facts` says whether a member votes now, and whether it responds.
 pub fn forecast(
     state: &ClusterState,
@@ -147,10 +165,14 @@ impl<'a> Group<'a> {
     /// The nodes that may vote, in the order of their names.
     fn candidates(&self) -> Vec<&'a Node> {
         let count = self.voters().count();
-        let is_urgent =
-            count < 3 || count.is_multiple_of(2) || self.state.system_identifier().is_none();
         let stays = |node: &&Node| !self.is_retired(node) && self.may_vote(&node.member);
-        let is_urgent = is_urgent || !self.voters().all(|node| stays(&node));
+
+        // A node normally gets a vote only after it has responded for a while. A group that is new, or that lacks a voter,
+        // cannot wait for that.
+        let is_urgent = count < 3
+            || count.is_multiple_of(2)
+            || self.state.system_identifier().is_none()
+            || !self.voters().all(|node| stays(&node));
         let is_ready = |node: &&Node| match node.contact {
             _ if node.votes => true,
             Contact::Responds(since) => node.has_log && (is_urgent || since >= STEADY_AFTER),
@@ -224,35 +246,31 @@ impl<'a> Group<'a> {
     }
 
     /// Of two candidates for the next vote, the one with the higher rank gets it.
-    fn rank(&self, node: &Node, chosen: &[&Node], size: usize) -> impl Ord + use<> {
+    fn rank(&self, node: &Node, chosen: &[&Node], size: usize) -> VoteRank {
         let is_healthy = match node.contact {
             Contact::Responds(_) => true,
             // If there are fewer votes than before, those who respond keep theirs.
             Contact::Silent(since) => since < SILENT_LIMIT && size >= self.voters().count(),
         };
-        // A single voter is the leader, so that the other member can fail without an outage.
-        let leader = self.state.held().filter(|record| !record.evicted);
-        let leads = leader.is_some_and(|record| record.holder == node.member);
-        let may_lead = !self.state.is_witness(&node.member);
-        let as_single_voter = (size == 1).then_some((leads, may_lead));
+        let leads =
+            self.state.held().is_some_and(|record| !record.evicted && record.holder == node.member);
         let tags = |node: &Node| self.state.any_member(&node.member).map(|member| &member.tags);
         let zone = |node: &Node| tags(node).and_then(|tags| tags.zone());
-        let in_zone = chosen.iter().filter(|other| zone(other) == zone(node)).count();
-        let is_delayed = tags(node).is_some_and(|tags| tags.is_delayed());
-        let spares_changes = (node.votes, node.responds(), node.id == self.leader);
-        let site_has_server = self
-            .state
-            .site_of(&node.member)
-            .is_none_or(|site| self.state.servers_at(site).next().is_some());
-        (
+        let site = self.state.site_of(&node.member);
+        VoteRank {
             is_healthy,
-            as_single_voter,
-            Reverse(self.at_site_of(node, chosen)),
-            site_has_server,
-            !is_delayed,
-            Reverse(in_zone),
-            spares_changes,
-        )
+            leads_as_single_voter: size == 1 && leads,
+            may_lead_as_single_voter: size == 1 && !self.state.is_witness(&node.member),
+            voters_at_site: Reverse(self.at_site_of(node, chosen)),
+            site_has_server: site.is_none_or(|site| self.state.servers_at(site).next().is_some()),
+            is_not_delayed: !tags(node).is_some_and(|tags| tags.is_delayed()),
+            voters_in_zone: Reverse(
+                chosen.iter().filter(|other| zone(other) == zone(node)).count(),
+            ),
+            votes: node.votes,
+            responds: node.responds(),
+            leads_raft: node.id == self.leader,
+        }
     }
 
     fn drop_node(&self) -> Option<Step> {

@@ -78,12 +78,14 @@ impl Member {
 
     pub(super) fn begin_job(&mut self, action: &Action) {
         let running = self.job();
-        if running.is_some() && (*action != Action::Kill || running == Some(Job::Kill)) {
+        // One job runs at a time, and only a kill may interrupt another one.
+        let interrupts = *action == Action::Kill && running != Some(Job::Kill);
+        if running.is_some() && !interrupts {
             return;
         }
         // A primary that is killed may have been promoted by hand. Its timeline is then recorded in the identity,
         // because another member may have been granted the same timeline number.
-        let foreign = self.foreign_timeline().filter(|_| *action == Action::Kill);
+        let foreign = if *action == Action::Kill { self.foreign_timeline() } else { None };
         let present = self.identity().data_id;
         let random = &mut self.random;
         let Some((job, mut steps)) = task::job(action, present, || DataId(random.draw())) else {

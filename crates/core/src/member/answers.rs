@@ -138,6 +138,7 @@ impl Member {
             Step::Promote { epoch, timeline } => {
                 let end = found.position;
                 match self.stated_in_ballot(epoch) {
+                    // The member has won with WAL that it no longer has. A new data id voids its place in the quorum (rule S7).
                     Some(stated) if end.timeline < stated.timeline || end.lsn < stated.lsn => {
                         let why = format!("the WAL ends at {end}, but the ballot stated {stated}");
                         let fresh = Change::LostWal(DataId(self.random.draw()));
@@ -149,8 +150,8 @@ impl Member {
             }
             Step::Transfer { epoch, to } => {
                 let record = self.state.leader.clone().unwrap_or_default();
-                let Some((end, ballot)) = found.handed_over.filter(|_| record.epoch == epoch)
-                else {
+                let handed_over = if record.epoch == epoch { found.handed_over } else { None };
+                let Some((end, ballot)) = handed_over else {
                     let why = format!("this member no longer holds the lease of epoch {epoch}");
                     return Next::Fail(Diagnostic(why));
                 };
@@ -315,7 +316,8 @@ impl Member {
         let Some(found) = self.tasks.get_mut(&id).map(|task| &mut task.found) else { return };
         match answer {
             Answer::End { position, history } => {
-                (found.position, found.history) = (position, history)
+                found.position = position;
+                found.history = history;
             }
             Answer::History(history) => found.history = history,
             Answer::Status(status) => found.position.lsn = status.received,

@@ -45,7 +45,10 @@ fn needs_direct_stream(state: &ClusterState) -> bool {
 /// The tag `replicatefrom`, unless it would make the WAL leave the leader's site and return.
 fn named_upstream(state: &ClusterState, member: &MemberName) -> Option<MemberName> {
     let upstream = state.members.get(member)?.tags.replicatefrom()?;
-    (!state.is_at_leaders_site(member) || state.is_at_leaders_site(&upstream)).then_some(upstream)
+    if state.is_at_leaders_site(member) && !state.is_at_leaders_site(&upstream) {
+        return None;
+    }
+    Some(upstream)
 }
 
 /// The standbys from which a member at a site without the leader streams, so that the WAL crosses the link once. It uses the
@@ -68,20 +71,24 @@ pub(crate) fn relays<'a>(
 
 /// The standbys through which `member` should get its WAL, the nearest first. In a loop, the last one is `member`.
 pub fn upstreams(state: &ClusterState, member: &MemberName) -> Vec<MemberName> {
-    let leads = |name: &MemberName| state.held().is_some_and(|record| record.holder == *name);
-    let next = |name: &MemberName| {
-        let upstream =
-            named_upstream(state, name).or_else(|| relays(state, name).next().cloned())?;
-        (!leads(name) && !leads(&upstream) && state.members.contains_key(&upstream))
-            .then_some(upstream)
-    };
     let mut chain: Vec<MemberName> = Vec::new();
-    while let Some(upstream) =
-        next(chain.last().unwrap_or(member)).filter(|name| !chain.contains(name))
+    while let Some(upstream) = upstream_standby(state, chain.last().unwrap_or(member))
+        && !chain.contains(&upstream)
     {
         chain.push(upstream);
     }
     chain
+}
+
+/// `None` if the member is the leader, or should stream from the leader.
+fn upstream_standby(state: &ClusterState, member: &MemberName) -> Option<MemberName> {
+    let leads = |name: &MemberName| state.held().is_some_and(|record| record.holder == *name);
+    let upstream =
+        named_upstream(state, member).or_else(|| relays(state, member).next().cloned())?;
+    if leads(member) || leads(&upstream) || !state.members.contains_key(&upstream) {
+        return None;
+    }
+    Some(upstream)
 }
 
 /// Whether a standby with this status can pass on the WAL and the data of the present leader.

@@ -22,7 +22,7 @@ pub(super) struct Evidence {
 impl Evidence {
     /// The position for a renewal in this epoch.
     pub fn acknowledged_in(&self, epoch: Epoch) -> Option<Lsn> {
-        self.acknowledged.filter(|_| self.epoch == epoch)
+        if self.epoch == epoch { self.acknowledged } else { None }
     }
 }
 
@@ -45,29 +45,37 @@ impl Member {
             && leader.is_some_and(|peer| !peer.in_recovery && peer.position.lsn <= status.received)
     }
 
-    /// A standby can have flushed a part of a record, which its ballot does not include. Therefore, the leader notes
-    /// the end of a record, and waits until the standbys have passed it.
-    fn note_acknowledged(&mut self) -> Option<()> {
-        let sync = self.state.sync.record()?;
-        let status = self.postgres.status().filter(|status| !status.in_recovery)?;
-        self.state
+    /// Notes how far the synchronous standbys have acknowledged the WAL. The next renewal records this in the log (rule S7).
+    fn note_acknowledged(&mut self) {
+        let Some(sync) = self.state.sync.record() else { return };
+        let Some(status) = self.postgres.status() else { return };
+        let Some(commits) = &status.commit_quorum else { return };
+        let leads = self
+            .state
             .held()
-            .filter(|record| record.holder == self.config.me && record.epoch == sync.epoch)?;
-        let commits = status.commit_quorum.as_ref()?;
-        if !commits.is_meaningful() || !sync.elections.covers(commits) {
-            return None;
+            .is_some_and(|record| record.holder == self.config.me && record.epoch == sync.epoch);
+        if !leads
+            || status.in_recovery
+            || !commits.is_meaningful()
+            || !sync.elections.covers(commits)
+        {
+            return;
         }
         let evidence = &mut self.evidence;
         if evidence.epoch != sync.epoch {
-            (evidence.epoch, evidence.awaited, evidence.acknowledged) = (sync.epoch, None, None);
+            evidence.epoch = sync.epoch;
+            evidence.awaited = None;
+            evidence.acknowledged = None;
         }
+
+        // A standby can have flushed a part of a record, which its ballot does not include. Therefore, the leader notes the
+        // end of a record, and waits until the standbys have passed it.
         let flushed = || status.standbys.iter().map(|(standby, lsn)| (standby, *lsn));
         let is_flushed = |end: &Lsn| commits.is_flushed(*end, flushed());
         let passed = evidence.awaited.take_if(|end| is_flushed(end));
         let newest = Some(status.replayed).filter(is_flushed);
         evidence.acknowledged = evidence.acknowledged.max(passed).max(newest);
         evidence.awaited.get_or_insert(status.replayed);
-        Some(())
     }
 
     /// Whether the cluster's leaders have written all WAL of this member.

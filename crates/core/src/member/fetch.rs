@@ -49,7 +49,8 @@ impl FetchView {
     }
 
     pub(super) fn note_begun(&mut self, fetch: &Fetch) {
-        (self.received, self.is_from_archive) = (None, fetch.donor.is_none());
+        self.received = None;
+        self.is_from_archive = fetch.donor.is_none();
         if self.is_from_archive && self.archive_answer.is_some() {
             self.archive_answer = Some(ArchiveAnswer::Retrying);
         }

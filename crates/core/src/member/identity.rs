@@ -125,10 +125,14 @@ impl Identity {
             }
             Change::SameWal => self.origin = Origin::Cluster,
             Change::OtherWal(timeline) => {
-                (self.origin, self.foreign, self.has_followed) = (Origin::Other, timeline, false);
+                self.origin = Origin::Other;
+                self.foreign = timeline;
+                self.has_followed = false;
             }
             Change::Standby => {
-                (self.standby, self.has_followed, self.lost_wal) = (true, true, false)
+                self.standby = true;
+                self.has_followed = true;
+                self.lost_wal = false;
             }
             Change::Primary => {
                 let floor = self.floor;
@@ -137,7 +141,8 @@ impl Identity {
             }
             Change::Group(group) => {
                 if self.is_of_other_group(group) {
-                    (self.promise, self.foreign_data_since) = (Epoch(0), None);
+                    self.promise = Epoch(0);
+                    self.foreign_data_since = None;
                     self.doubt_origin();
                 }
                 self.group = group;

@@ -34,7 +34,8 @@ impl Member {
         }
         // An inspection that began before the server ended or the data was replaced would give an outdated result.
         self.abort(Purpose::Inspection);
-        (self.postgres.inspect, self.postgres.inspecting_in) = (false, attempt);
+        self.postgres.inspect = false;
+        self.postgres.inspecting_in = attempt;
         let running = self.postgres.pid().is_some();
         self.begin(Purpose::Inspection, [Step::Ask(Request::Inspect { running })]);
     }

@@ -133,7 +133,8 @@ impl Lease {
         let renewals = record.renewals;
         if record.paused {
             self.paused_by = renewals;
-            (self.deadline, self.armed) = (None, None);
+            self.deadline = None;
+            self.armed = None;
             self.own_renewal |= sent >= self.void_before;
             return Some(ForGuard::Disarm { epoch, renewals, lease_lost: false });
         }
@@ -155,10 +156,13 @@ impl Lease {
         if is_safe { wanted_ms } else { wanted_ms.max(record.ttl_ms) }
     }
 
-    /// When the applied renewal was sent.
+    /// When the applied renewal was sent. The nonce identifies the attempt: the time of a later one would give a deadline that
+    /// the other members do not respect (rule S2).
     fn sent_at(&self, nonce: Nonce) -> Option<BootInstant> {
-        let last = self.last_sent.filter(|_| !safety_rules().nonce);
-        last.or_else(|| self.sent.get(&nonce).copied())
+        if !safety_rules().nonce && self.last_sent.is_some() {
+            return self.last_sent;
+        }
+        self.sent.get(&nonce).copied()
     }
 
     pub fn sending(&mut self, nonce: Nonce, now: BootInstant) {
@@ -184,7 +188,8 @@ impl Lease {
             .armed
             .is_none_or(|known| (known.epoch, known.renewals) <= (arming.epoch, arming.renewals))
         {
-            (self.armed, self.deadline) = (Some(*arming), Some(arming.deadline));
+            self.armed = Some(*arming);
+            self.deadline = Some(arming.deadline);
         }
         if arming.sent >= self.void_before {
             self.own_renewal = true;

@@ -159,7 +159,9 @@ impl Member {
             decision: Decision::wait(Reason::Probing),
             effects: Vec::new(),
         };
-        if let Some(server) = adopted.server.as_ref().filter(|_| safety_rules().adopted_reload) {
+        if let Some(server) = &adopted.server
+            && safety_rules().adopted_reload
+        {
             member.reload_adopted(server.pid, now);
         }
         member
@@ -337,45 +339,66 @@ impl Member {
     /// Records on disk to which Raft group this member belongs, and whether the group has continued with foreign data,
     /// but not before the time `at`.
     fn record_group(&mut self, at: BootInstant) {
-        let group = self.state.cluster_id;
-        let is_new = group != ClusterId(0) && group != self.identity().group;
-        let foreign = self.unrecorded_foreign_data().map(Change::ForeignData);
-        let continues = self.group_of_data() != group;
-        let joined = if continues { Change::Successor(group) } else { Change::Group(group) };
-        let change = is_new.then_some(joined).or(foreign);
-        if let Some(change) = change.filter(|_| !self.runs(Purpose::Group)) {
-            let mut task = Task::new(Purpose::Group, [Step::Record(change)]);
-            task.not_before = at;
-            self.begin_task(task);
+        if self.runs(Purpose::Group) {
+            return;
         }
+        let group = self.state.cluster_id;
+        let change = if group != ClusterId(0) && group != self.identity().group {
+            if self.group_of_data() == group {
+                Change::Group(group)
+            } else {
+                Change::Successor(group)
+            }
+        } else if let Some(epoch) = self.unrecorded_foreign_data() {
+            Change::ForeignData(epoch)
+        } else {
+            return;
+        };
+        let mut task = Task::new(Purpose::Group, [Step::Record(change)]);
+        task.not_before = at;
+        self.begin_task(task);
     }
 
     /// Records on disk which position the WAL has reached, and that the server is a standby. An inspection can then
     /// notice lost WAL, and WAL that the server wrote itself.
     fn record_floor(&mut self) {
-        let Some(status) = self.postgres.status() else { return };
-        // The received WAL can end in the middle of a record, so the end of a complete one is recorded.
-        let timeline = status.timeline;
-        let received = status.received;
-        let last =
-            std::mem::replace(&mut self.record_end, Position { timeline, lsn: status.replayed });
-        let on_disk = [self.record_end, last]
-            .into_iter()
-            .find(|end| end.timeline == timeline && end.lsn <= received && end.lsn.0 > 0);
-        let flushed = !status.in_recovery || status.streaming;
-        let due = self.now.since(self.floor_recorded) >= FLOOR_INTERVAL;
-        let higher = on_disk.filter(|end| flushed && end.lsn > self.identity().floor.lsn);
-        let floor = higher.filter(|_| safety_rules().floor).map(Change::Floor);
-        let follows = self.postgres.streaming_epoch() != Epoch(0) || self.gets_wal_of_source();
-        let streams = follows && self.job().is_none();
-        let is_recorded = self.identity().standby && self.identity().has_followed;
-        let is_current =
-            self.postgres.streaming_epoch() >= self.state.foreign_data_since.unwrap_or_default();
-        let standby = (streams && is_current && !is_recorded).then_some(Change::Standby);
-        if let Some(change) = standby.or(floor).filter(|_| due && !self.runs(Purpose::Floor)) {
-            self.floor_recorded = self.now;
-            self.begin(Purpose::Floor, [Step::Record(change)]);
+        let floor = self.higher_floor();
+        let is_due = self.now.since(self.floor_recorded) >= FLOOR_INTERVAL;
+        if !is_due || self.postgres.status().is_none() || self.runs(Purpose::Floor) {
+            return;
         }
+        let change = match floor {
+            _ if self.has_become_standby() => Change::Standby,
+            Some(floor) if safety_rules().floor => Change::Floor(floor),
+            _ => return,
+        };
+        self.floor_recorded = self.now;
+        self.begin(Purpose::Floor, [Step::Record(change)]);
+    }
+
+    /// The end of a record that is on disk, if it is beyond the recorded floor. Call this after each probe.
+    fn higher_floor(&mut self) -> Option<Position> {
+        let status = self.postgres.status()?;
+        let is_flushed = !status.in_recovery || status.streaming;
+
+        // The received WAL can end in the middle of a record, so the replayed position is used. It can be ahead of the
+        // received one in the same probe, and then the position of the previous probe is used.
+        let newest = Position { timeline: status.timeline, lsn: status.replayed };
+        let received = status.received;
+        let previous = std::mem::replace(&mut self.record_end, newest);
+        let on_disk = [newest, previous]
+            .into_iter()
+            .find(|end| end.timeline == newest.timeline && end.lsn <= received && end.lsn.0 > 0)?;
+        (is_flushed && on_disk.lsn > self.identity().floor.lsn).then_some(on_disk)
+    }
+
+    /// Whether the server gets the cluster's WAL, and the identity does not say so yet.
+    fn has_become_standby(&self) -> bool {
+        let epoch = self.postgres.streaming_epoch();
+        let follows = epoch != Epoch(0) || self.gets_wal_of_source();
+        let is_current = epoch >= self.state.foreign_data_since.unwrap_or_default();
+        let is_recorded = self.identity().standby && self.identity().has_followed;
+        follows && is_current && !is_recorded && self.job().is_none()
     }
 
     /// Processes the applied leader record, and tells the guard how long PostgreSQL may be writable.

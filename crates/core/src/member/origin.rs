@@ -68,7 +68,7 @@ impl Member {
         Ok(())
     }
 
-    /// No job begins while the contents of the data directory are unknown.
+    /// Puts the data in use that a restore has prepared. The data counts as unknown meanwhile, so that no job begins.
     pub(super) fn use_restored_data(&mut self, keep_old: bool) {
         let is_idle = self.job().is_none() && self.postgres.pid().is_none();
         let is_decided =

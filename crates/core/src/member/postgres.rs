@@ -187,7 +187,8 @@ impl Postgres {
     /// Called when the server has ended.
     pub fn exited(&mut self, now: BootInstant) {
         if self.server.pid.is_some() {
-            (self.stopped, self.since) = (self.server.pid, now);
+            self.stopped = self.server.pid;
+            self.since = now;
         }
         self.server = Server::default();
         self.data = DataView::Unknown;
@@ -223,7 +224,8 @@ impl Postgres {
             return Err(Diagnostic("PostgreSQL ended immediately after its start".into()));
         }
         self.server = Server { pid: Some(pid), primary_epoch, following, ..Server::default() };
-        (self.stopped, self.since) = (None, now);
+        self.stopped = None;
+        self.since = now;
         self.promise_proven = None;
         // An inspection can fail while the server starts. Only the next one ends that state.
         self.inspect_again.take_if(|_| !matches!(self.data, DataView::Unusable(_)));
@@ -249,7 +251,8 @@ impl Postgres {
         self.promise_proven = Some(epoch);
         self.server.following = None;
         if let Some(status) = &mut self.server.status {
-            (status.has_upstream, status.streaming) = (false, false);
+            status.has_upstream = false;
+            status.streaming = false;
         }
     }
 
@@ -266,7 +269,8 @@ impl Postgres {
         self.since = now;
         if let Some(status) = &mut self.server.status {
             // The stream was that of the previous leader.
-            (status.has_upstream, status.streaming) = (true, false);
+            status.has_upstream = true;
+            status.streaming = false;
         }
     }
 
@@ -300,8 +304,10 @@ impl Postgres {
     /// The epoch of the leader that this member streams from; 0 if it does not stream.
     pub fn streaming_epoch(&self) -> Epoch {
         let streams = self.server.status.as_ref().is_some_and(|status| status.streaming);
-        let following = self.server.following.as_ref().filter(|_| streams);
-        following.map(|(_, epoch)| *epoch).unwrap_or_default()
+        match &self.server.following {
+            Some((_, epoch)) if streams => *epoch,
+            _ => Epoch(0),
+        }
     }
 
     /// Whether the server streams, or has replayed WAL from the archive that is its only source.
@@ -335,7 +341,8 @@ impl Postgres {
         match job {
             Job::Start | Job::Kill | Job::Stop | Job::Restart | Job::Promise | Job::Follow => {}
             Job::Initdb | Job::Rewind | Job::Clone => {
-                (self.failed, self.cannot_rewind) = (None, false);
+                self.failed = None;
+                self.cannot_rewind = false;
                 self.end_reinit();
             }
             Job::Swap => (self.failed, self.cannot_rewind) = (None, false),

@@ -138,35 +138,51 @@ impl SourceView {
 
     /// Whether the last examination permits a promotion (rules P1 and P2); `None` if there was none.
     pub fn verdict(&self, accepts: Risk) -> Option<Result<(), StandbyRefusal>> {
-        let refusal = match &self.last.as_ref()?.1 {
-            Err(why) => Some(StandbyRefusal::CannotExamine(why.clone())),
-            Ok(report) => match accepts {
-                Risk::Nothing => self.possible_loss(report),
-                Risk::LostCommits => report.host_that(may_write).map(StandbyRefusal::SourceRuns),
-                Risk::Anything => None,
-            }
-            .or(report.archive_has_more.then_some(StandbyRefusal::ArchiveHasMore)),
+        let (_, examination) = self.last.as_ref()?;
+        let report = match examination {
+            Ok(report) => report,
+            Err(why) => return Some(Err(StandbyRefusal::CannotExamine(why.clone()))),
         };
-        Some(refusal.map_or(Ok(()), Err))
+        let refusal = match accepts {
+            Risk::Nothing => self.possible_loss(report),
+            Risk::LostCommits => report.host_that(may_write).map(StandbyRefusal::SourceRuns),
+            Risk::Anything => None,
+        };
+        Some(match refusal {
+            Some(refusal) => Err(refusal),
+            None if report.archive_has_more => Err(StandbyRefusal::ArchiveHasMore),
+            None => Ok(()),
+        })
     }
 
+    /// Why the source may have commits that this member lacks.
     fn possible_loss(&self, report: &SourceReport) -> Option<StandbyRefusal> {
         if report.hosts.is_empty() {
             return Some(StandbyRefusal::OnlyArchive);
         }
-        let runs =
-            report.host_that(|state| !matches!(state, HostState::Stopped | HostState::Silent));
-        let silent = report.host_that(|state| *state == HostState::Silent);
-        let may_run =
-            runs.map(StandbyRefusal::SourceRuns).or(silent.map(StandbyRefusal::SourceIsSilent));
-        let is_unclean = report.shutdown.is_none() && safety_rules().source_stopped_cleanly;
-        let last_commit = report.last_commit;
-        let continued = self.continued.clone().filter(|_| report.shutdown.is_some());
-        may_run
-            .filter(|_| safety_rules().source_is_stopped)
-            .or(is_unclean.then_some(StandbyRefusal::NotStoppedCleanly { last_commit }))
-            .or(continued.map(|(_, host)| StandbyRefusal::SourceContinued(host)))
-            .or(self.watched_until.is_none().then_some(StandbyRefusal::NotWatched))
+
+        // Each host must refuse the connection. One that is silent may be running (rule P1).
+        if safety_rules().source_is_stopped {
+            let answers =
+                |state: &HostState| !matches!(state, HostState::Stopped | HostState::Silent);
+            if let Some(host) = report.host_that(answers) {
+                return Some(StandbyRefusal::SourceRuns(host));
+            }
+            if let Some(host) = report.host_that(|state| *state == HostState::Silent) {
+                return Some(StandbyRefusal::SourceIsSilent(host));
+            }
+        }
+
+        // The WAL must end with a shutdown checkpoint, and the source must not have run since (rule P2).
+        if report.shutdown.is_none() && safety_rules().source_stopped_cleanly {
+            return Some(StandbyRefusal::NotStoppedCleanly { last_commit: report.last_commit });
+        }
+        if report.shutdown.is_some()
+            && let Some((_, host)) = &self.continued
+        {
+            return Some(StandbyRefusal::SourceContinued(host.clone()));
+        }
+        self.watched_until.is_none().then_some(StandbyRefusal::NotWatched)
     }
 }
 

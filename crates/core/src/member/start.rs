@@ -22,9 +22,11 @@ impl Member {
                 && record.epoch >= self.identity().promise
                 && !self.config.is_stopped_side
         });
-        let of_standby_cluster =
+        let of_standby_cluster = if missing.is_some() || self.has_failed_to_start() {
             crate::member::decide::upstream_in_standby_cluster(&self.view(&self.state))
-                .filter(|_| missing.is_some() || self.has_failed_to_start());
+        } else {
+            None
+        };
         let (leader, epoch, source) = match (leader, missing, of_standby_cluster) {
             (.., Some((leader, source))) => (leader, Epoch(0), source),
             (Some(record), ..) if missing.is_some() || self.may_profit_from_new_wal() => {

@@ -109,7 +109,7 @@ impl Member {
         // The other members would take a position in the WAL of another system for one in theirs.
         let is_foreign = self.data_of_other_system().is_some()
             || self.state.is_standby_cluster() && local.promoted_by_hand.is_some();
-        let cluster = self.postgres.cluster().filter(|_| !is_foreign);
+        let cluster = if is_foreign { None } else { self.postgres.cluster() };
         let end = cluster.and_then(|data| data.disk_end).unwrap_or_default();
         let stopping = self.stopping != Stopping::No;
         let is_new = self.state.system_identifier().is_none();
@@ -140,16 +140,16 @@ impl Member {
             stopping,
             oldest_wal: None,
             commits_waited: self.waiting_commits().map(|(_, waited)| waited).unwrap_or_default(),
-            history: match self.postgres.cluster().filter(|_| is_new) {
-                Some(data) => {
+            history: match self.postgres.cluster() {
+                Some(data) if is_new => {
                     newest_ancestors(server.map_or(&data.history, |server| &server.history))
                         .to_vec()
                 }
-                None => Vec::new(),
+                _ => Vec::new(),
             },
             was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
             facts: PeerFacts {
-                inspected_in: local.inspected_in.filter(|_| is_new),
+                inspected_in: if is_new { local.inspected_in } else { None },
                 candidacy: self.candidacy(&local),
                 offers_wal: self.has_wal_of_cluster(&local),
                 failed_fetches: self.fetch.failed.as_ref().map(|failed| failed.count),
@@ -205,11 +205,11 @@ impl Member {
         let is_delayed =
             self.state.members.get(&self.config.me).is_some_and(|member| member.tags.is_delayed());
         let has_job = self.job().is_some_and(|job| !job.is_short());
-        has_job && self.last_failure().is_none_or(|failure| failure.job.is_short())
-            || self.postgres.works_on_checkpoint()
-            || self.runs(Purpose::Fetch) && !self.fetch.is_repeated()
-            || !is_delayed
-                && self.postgres.catches_up(written, self.now - self.config.timings.target_catch_up)
+        let is_first_attempt = self.last_failure().is_none_or(|failure| failure.job.is_short());
+        let fetches = self.runs(Purpose::Fetch) && !self.fetch.is_repeated();
+        let catches_up = !is_delayed
+            && self.postgres.catches_up(written, self.now - self.config.timings.target_catch_up);
+        has_job && is_first_attempt || self.postgres.works_on_checkpoint() || fetches || catches_up
     }
 
     /// Why commits are waiting, and for how long.

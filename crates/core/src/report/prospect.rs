@@ -21,8 +21,8 @@ impl ClusterReport {
     pub fn prospect_at(&self, site: &str) -> Option<Prospect> {
         let mut state = self.state_with(self.all_members());
         state.servers_at(site).next()?;
-        (state.leader, state.sites) =
-            (None, Some(Sites { active: Some(site.to_owned()), next: None }));
+        state.leader = None;
+        state.sites = Some(Sites { active: Some(site.to_owned()), next: None });
         Some(state.prospect())
     }
 

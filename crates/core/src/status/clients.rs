@@ -135,7 +135,7 @@ impl ClientHistory {
     /// The commits per second, the sessions, and those that wait; oldest first. A step without a sample is `None`.
     pub fn series(&self) -> [Vec<Option<u32>>; 3] {
         let values: [fn(&Step) -> u32; 3] =
-            [|it| it.commits / it.samples, |step| step.sessions, |step| step.waiting];
+            [|step| step.commits / step.samples, |step| step.sessions, |step| step.waiting];
         values.map(|value| {
             self.steps.iter().map(|step| (step.samples > 0).then(|| value(step))).collect()
         })

@@ -129,6 +129,7 @@ impl ClusterState {
     pub fn activities(&self) -> impl Iterator<Item = Activity> {
         let upgrades = &self.upgrades;
         let backups = &self.backups;
+        let backup = if backups.restoring.is_none() { backups.running.clone() } else { None };
         let single = [
             self.is_standby_cluster().then_some(Activity::StandbyCluster),
             backups.restore().cloned().map(Activity::Restore),
@@ -137,7 +138,7 @@ impl ClusterState {
             (self.pause_wanted || self.paused()).then_some(Activity::Maintenance),
             self.running_sequence().map(|sequence| Activity::Sequence(sequence.kind)),
             self.switchover.clone().map(Activity::Switchover),
-            backups.running.clone().filter(|_| backups.restore().is_none()).map(Activity::Backup),
+            backup.map(Activity::Backup),
             upgrades.way_back().map(|(_, keeper)| Activity::KeepsOldData(keeper.clone())),
             self.running_apply().map(|_| Activity::Apply),
         ];

@@ -81,8 +81,10 @@ impl Sequence {
 
     /// The index of the step that is in progress; `None` if the sequence has ended.
     pub fn position(&self) -> Option<usize> {
-        let next = self.steps.iter().position(|step| step.result.is_none());
-        next.filter(|_| self.stopped_at().is_none())
+        if self.stopped_at().is_some() {
+            return None;
+        }
+        self.steps.iter().position(|step| step.result.is_none())
     }
 
     /// The members that are not restarted if the step with this index fails.

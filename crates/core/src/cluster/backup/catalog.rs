@@ -110,23 +110,29 @@ pub struct Reach {
 }
 
 impl Catalog {
+    /// How far the WAL of this history is complete, beginning at `from`.
     pub fn reach(&self, path: &WalPath, from: Lsn) -> Reach {
         let mut missing = path.segment(from);
-        while let Some((_, end)) =
-            self.segments.last_run_from(missing).filter(|(_, end)| *end > missing.lsn)
+        while let Some((_, end)) = self.segments.last_run_from(missing)
+            && end > missing.lsn
         {
             missing = path.segment(end.min(path.segments_of(missing.timeline).end));
         }
-        let is_later = |(start, end): (&Position, &Lsn)| {
-            let own = path.segments_of(start.timeline);
-            start.lsn.max(own.start).max(missing.lsn) < own.end.min(*end)
-        };
-        let is_gap =
-            match self.archived_until.filter(|position| path.segment(position.lsn) == *position) {
-                Some(until) => missing.lsn < until.lsn,
-                None => self.segments.runs.iter().any(is_later),
-            } || self.damaged.contains(&missing);
+        let is_gap = self.damaged.contains(&missing) || self.continues_after(path, missing);
         Reach { end: missing.lsn, gap: is_gap.then_some(missing) }
+    }
+
+    /// Whether later WAL of this history was archived, so that the missing segment is not simply the end of the archive.
+    fn continues_after(&self, path: &WalPath, missing: Position) -> bool {
+        if let Some(until) = self.archived_until
+            && path.segment(until.lsn) == until
+        {
+            return missing.lsn < until.lsn;
+        }
+        self.segments.runs.iter().any(|(start, end)| {
+            let on_path = path.segments_of(start.timeline);
+            start.lsn.max(on_path.start).max(missing.lsn) < on_path.end.min(*end)
+        })
     }
 
     /// The backups of this history, newest first.

@@ -43,7 +43,7 @@ pub struct Backups {
 impl Backups {
     /// The running task, if it is a restore.
     pub fn restore(&self) -> Option<&Run> {
-        self.running.as_ref().filter(|_| self.restoring.is_some())
+        if self.restoring.is_some() { self.running.as_ref() } else { None }
     }
 
     pub fn is_unused(&self) -> bool {

@@ -32,9 +32,12 @@ pub fn next<'a>(
     stores: impl Iterator<Item = (&'a Archive, Slots)>,
     now: WallTime,
 ) -> Option<(&'a Archive, Due)> {
+    if backups.running.is_some() {
+        return None;
+    }
     let all =
         stores.filter_map(|(archive, slots)| Some((archive, due(backups, archive, slots, now)?)));
-    all.filter(|_| backups.running.is_none()).min_by_key(|(archive, due)| {
+    all.min_by_key(|(archive, due)| {
         let last = backups.results_in(&archive.destination, &due.task).next();
         (due.task == Task::Drill, last.map(|ended| ended.run.id))
     })
@@ -42,39 +45,41 @@ pub fn next<'a>(
 
 /// All times that were missed, for example while the cluster was stopped, cause one backup.
 fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Option<Due> {
-    let last = backups
-        .results_in(&archive.destination, &BACKUP)
-        .next()
-        .filter(|ended| ended.result.is_err());
+    let last_backup = backups.results_in(&archive.destination, &BACKUP).next();
+    let failure = last_backup.filter(|ended| ended.result.is_err());
+    let failed_run = failure.map(|ended| &ended.run);
+    let has_waited = |ms: u64| failure.is_none_or(|ended| now.0.abs_diff(ended.at.0) >= ms);
+
+    // A time of the schedule has come.
     let is_open = |slot: Option<WallTime>| slot > Some(archive.backup_slot);
-    if is_open(slots.full.max(slots.incremental)) {
-        let lacks_full =
-            last.is_some_and(|ended| ended.run.task == BACKUP && ended.run.attempt > 0);
-        let full = is_open(slots.full) || archive.needs_backup || lacks_full;
-        return Some(Due {
-            task: Task::Backup { full },
-            slot: slots.full.max(slots.incremental),
-            attempt: 1,
-        });
+    let slot = slots.full.max(slots.incremental);
+    if is_open(slot) {
+        let full_has_failed = failed_run.is_some_and(|run| run.task == BACKUP && run.attempt > 0);
+        let full = is_open(slots.full) || archive.needs_backup || full_has_failed;
+        return Some(Due { task: Task::Backup { full }, slot, attempt: 1 });
     }
-    let again = |task: Task, attempt: u32| Some(Due { task, slot: None, attempt });
-    let has_waited = |ms: u64| last.is_none_or(|ended| now.0.abs_diff(ended.at.0) >= ms);
-    match last.map(|ended| &ended.run) {
-        Some(run) if (1..ATTEMPTS).contains(&run.attempt) => {
-            // A flaw of an earlier backup can make each incremental one fail.
-            let task = if run.attempt + 1 == ATTEMPTS { BACKUP } else { run.task.clone() };
-            again(task, run.attempt + 1).filter(|_| has_waited(RETRY_PAUSE_MS))
-        }
-        failed if archive.needs_backup => {
-            let is_exhausted = failed.is_some_and(|run| run.attempt > 0);
-            again(BACKUP, 1)
-                .filter(|_| has_waited(if is_exhausted { LONG_PAUSE_MS } else { RETRY_PAUSE_MS }))
-        }
-        _ if slots.drill > Some(archive.drill_slot) => {
-            Some(Due { task: Task::Drill, slot: slots.drill, attempt: 1 })
-        }
-        _ => None,
+
+    // The last backup has failed, and has attempts left.
+    if let Some(run) = failed_run
+        && (1..ATTEMPTS).contains(&run.attempt)
+    {
+        let attempt = run.attempt + 1;
+        // A flaw of an earlier backup can make each incremental one fail, so the last attempt is a full one.
+        let task = if attempt == ATTEMPTS { BACKUP } else { run.task.clone() };
+        return has_waited(RETRY_PAUSE_MS).then_some(Due { task, slot: None, attempt });
     }
+
+    // The store needs a new base, for example after a gap in its WAL.
+    if archive.needs_backup {
+        let is_exhausted = failed_run.is_some_and(|run| run.attempt > 0);
+        let pause_ms = if is_exhausted { LONG_PAUSE_MS } else { RETRY_PAUSE_MS };
+        return has_waited(pause_ms).then_some(Due { task: BACKUP, slot: None, attempt: 1 });
+    }
+
+    if slots.drill > Some(archive.drill_slot) {
+        return Some(Due { task: Task::Drill, slot: slots.drill, attempt: 1 });
+    }
+    None
 }
 
 /// A standby that streams, is not delayed, and can use the store.
@@ -96,6 +101,8 @@ pub fn runner(
     standbys.retain(|standby| state.is_fit(&standby.name));
     standbys.sort();
     let nth = attempt.saturating_sub(1) as usize;
-    let standby = standbys.get(nth).filter(|_| attempt < ATTEMPTS);
-    standby.map_or(leader, |standby| &standby.name).clone()
+    match standbys.get(nth) {
+        Some(standby) if attempt < ATTEMPTS => standby.name.clone(),
+        _ => leader.clone(),
+    }
 }

@@ -60,8 +60,10 @@ impl WalPath {
 
     /// Where a timeline of this history ends: `Lsn(u64::MAX)` for the last one.
     fn end_of(&self, timeline: Timeline) -> Option<Lsn> {
-        let ancestor = self.ancestors.iter().find(|entry| entry.timeline == timeline);
-        ancestor.map(|entry| entry.end).or((timeline == self.timeline).then_some(Lsn(u64::MAX)))
+        if let Some(ancestor) = self.ancestors.iter().find(|entry| entry.timeline == timeline) {
+            return Some(ancestor.end);
+        }
+        (timeline == self.timeline).then_some(Lsn(u64::MAX))
     }
 
     /// The same history until `timeline` ends; `None` if that is not a part of it.
@@ -88,7 +90,9 @@ impl WalPath {
             }
             let parent = timelines.recorded.get(&next.timeline).and_then(|record| record.parent);
             match parent.filter(|parent| parent.timeline < next.timeline) {
-                Some(it) => next = Position { timeline: it.timeline, lsn: next.lsn.min(it.end) },
+                Some(fork) => {
+                    next = Position { timeline: fork.timeline, lsn: next.lsn.min(fork.end) }
+                }
                 None => return self.segment(next.lsn),
             }
         }

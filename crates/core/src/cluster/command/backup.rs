@@ -49,7 +49,7 @@ impl Apply for BackupCommand {
             }
             BackupCommand::Archived { epoch, seen, next, how, store, at } => {
                 if let Some(event) =
-                    stores::advance(state, (epoch, store.as_deref()), seen..next, how, at)?
+                    stores::advance(state, epoch, store.as_deref(), seen..next, how, at)?
                 {
                     entry.record(state, at, &MemberName::default(), event);
                 }
@@ -83,7 +83,7 @@ impl Apply for BackupCommand {
             }
             BackupCommand::DecideRestore { id } => restore::decide(state, id)?,
             BackupCommand::FinishRestore { id, incarnation, parent, end, at } => {
-                restore::finish(state, entry, id, incarnation, (parent, end), at)?;
+                restore::finish(state, entry, id, incarnation, parent, end, at)?;
             }
         }
         Ok(())
@@ -140,7 +140,8 @@ fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejecti
         }
     }
     entry.record(state, run.at, &run.runner, EventDetail::BackupTaskBegun(run.task.clone()));
-    (state.backups.begun, state.backups.running) = (run.id, Some(run));
+    state.backups.begun = run.id;
+    state.backups.running = Some(run);
     Ok(())
 }
 
@@ -174,7 +175,8 @@ pub(in crate::cluster) fn end(
     // A gap that arose during the backup can be after its start.
     let repairs = run.task == BACKUP && result.is_ok() && (gap_at.is_none() || gap_at < begun_at);
     if repairs && let Ok(archive) = archive(state, run.store.as_deref()) {
-        (archive.needs_backup, archive.gap) = (false, None);
+        archive.needs_backup = false;
+        archive.gap = None;
     }
     let event = EventDetail::BackupTaskEnded { task: run.task.clone(), result: result.clone() };
     entry.record(state, at, &run.runner, event);

@@ -43,9 +43,10 @@ impl Apply for GrantBootstrap {
         state.bootstrap = Bootstrap::Granted { attempt, member: member.clone(), incarnation };
         state.promotion = None;
         state.own_hba_replaces |= state.is_standby_cluster();
-        let event = match state.is_standby_cluster() {
-            true => EventDetail::StandbyLeaderChosen,
-            false => EventDetail::BootstrapStarted { attempt },
+        let event = if state.is_standby_cluster() {
+            EventDetail::StandbyLeaderChosen
+        } else {
+            EventDetail::BootstrapStarted { attempt }
         };
         entry.record(state, at, &member, event);
         Ok(())

@@ -42,7 +42,8 @@ impl Apply for OpenElection {
         let Some(record) = state.leader.as_mut() else {
             return Err(Rejection::Stale { epoch: Epoch(0), renewals: 0 });
         };
-        if (record.epoch, record.renewals) != (observed_epoch, observed_renewals) {
+        // The proposer has waited for the lease that it observed (rule S3). A renewal since then makes that wait void.
+        if record.epoch != observed_epoch || record.renewals != observed_renewals {
             return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
         }
         let requested = state.failover.as_ref().filter(|request| request.epoch == record.epoch);
@@ -54,6 +55,7 @@ impl Apply for OpenElection {
         if record.paused && !allowed {
             return Err(Rejection::Paused);
         }
+        // From now on, all commands of the holder are rejected (rule S4).
         record.state = LeaseState::Revoked;
         let request = state.failover.take().filter(|request| request.epoch == observed_epoch);
         state.election = Some(Election {
@@ -135,27 +137,33 @@ impl Apply for CastBallot {
 /// Whether the data is the cluster's, although the member has not recorded this yet, or has nothing to compare it with.
 /// A place in the election quorum proves nothing, because a member gets it before it streams.
 fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) -> bool {
+    if state.members.len() == 1 {
+        return true;
+    }
     let last_start = state.changes.iter().rev().find_map(|change| Some((change, change.timeline?)));
-    let has_provided = last_start.is_some_and(|(change, (timeline, lsn))| {
-        let is_same = match change.kind {
-            ChangeKind::Bootstrap => ballot.position.lsn == lsn,
-            ChangeKind::Restore => ballot.position.lsn >= lsn,
-            ChangeKind::Election
-            | ChangeKind::Switchover
-            | ChangeKind::Reclaim
-            | ChangeKind::Upgrade
-            | ChangeKind::UpgradeUndo => false,
-        };
-        change.to == *member && ballot.position.timeline == timeline && is_same
-    });
-    // A standby leader can fail between the log's decision and the start of its timeline.
-    let was_promoted = last_start.is_none()
-        && state.feature_level >= V0_5_0
-        && state.changes.front().is_some_and(|change| {
-            change.to == *member
-                && change.reason == ChangeReason::Bootstrap { position: ballot.position }
-        });
-    has_provided || was_promoted || state.members.len() == 1
+    let Some((change, (timeline, lsn))) = last_start else {
+        // A standby leader can fail between the log's decision and the start of its timeline.
+        let promotion = ChangeReason::Bootstrap { position: ballot.position };
+        return state.feature_level >= V0_5_0
+            && state
+                .changes
+                .front()
+                .is_some_and(|first| first.to == *member && first.reason == promotion);
+    };
+
+    // Only the member that has provided the data of the last timeline needs no comparison.
+    if change.to != *member || ballot.position.timeline != timeline {
+        return false;
+    }
+    match change.kind {
+        ChangeKind::Bootstrap => ballot.position.lsn == lsn,
+        ChangeKind::Restore => ballot.position.lsn >= lsn,
+        ChangeKind::Election
+        | ChangeKind::Switchover
+        | ChangeKind::Reclaim
+        | ChangeKind::Upgrade
+        | ChangeKind::UpgradeUndo => false,
+    }
 }
 
 /// Determines the winner of an election.
@@ -242,7 +250,10 @@ fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot)
     }
     // If the winner fails before its promotion, the accepted loss must not count as lag in the next election.
     let has_accepted_loss = election.allow_data_loss && state.feature_level >= V0_3_0;
-    if let Some((record, reach)) = state.leader.as_mut().zip(reach).filter(|_| has_accepted_loss) {
+    if has_accepted_loss
+        && let Some(record) = &mut state.leader
+        && let Some(reach) = reach
+    {
         record.wal_lsn = record.wal_lsn.min(reach.lsn);
     }
     if winner.unknown_origin {
@@ -251,9 +262,8 @@ fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot)
     state.timelines.continue_from(*position, history);
     if let Some((_, timeline)) = by_hand {
         // After a recovery, the numbers of its ancestors can be below the next free one.
-        let ancestors = winner.history.iter().map(|entry| entry.timeline);
-        for ancestor in ancestors.filter(|_| state.recovery.is_some()) {
-            if !state.timelines.is_known(ancestor) {
+        for ancestor in winner.history.iter().map(|entry| entry.timeline) {
+            if state.recovery.is_some() && !state.timelines.is_known(ancestor) {
                 state.timelines.reserve_up_to(ancestor, election.epoch);
             }
         }
@@ -263,54 +273,57 @@ fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot)
 
 /// The synchronous standbys that have not voted; `None` if the election quorum applies or replication is asynchronous.
 fn missing_votes(state: &ClusterState, election: &Election) -> Option<Vec<MemberName>> {
-    let sync = state.sync.record().filter(|_| election.allow_data_loss)?;
-    let has_voted = |one: &&Standby| {
-        election.ballots.get(&one.member).is_some_and(|ballot| ballot.data_id == one.data_id)
+    if !election.allow_data_loss {
+        return None;
+    }
+    let has_voted = |voter: &Standby| {
+        election.ballots.get(&voter.member).is_some_and(|ballot| ballot.data_id == voter.data_id)
     };
-    let missing = sync.elections.voters.iter().filter(|one| !has_voted(one));
-    Some(missing.map(|one| one.member.clone()).collect())
+    let missing = state.sync.record()?.elections.voters.iter().filter(|voter| !has_voted(voter));
+    Some(missing.map(|voter| voter.member.clone()).collect())
 }
 
+/// What has made the difference between the winner and the others, for the explanation that users see.
 fn choice(state: &ClusterState, election: &Election, count: &Count, winner: &MemberName) -> Choice {
     let eligible: Vec<&Verdict> =
         count.verdicts.iter().filter(|verdict| verdict.ineligible.is_none()).collect();
     let position = eligible.iter().find(|verdict| verdict.chosen).and_then(|verdict| verdict.reach);
-    let outside = |member: &MemberName| written_outside(state, election.ballots.get(member)?);
-    let is_equal = |verdict: &Verdict| {
-        verdict.reach == position && outside(&verdict.member) == outside(winner)
+    let chosen = |by| Choice { by, position: position.unwrap_or_default() };
+    if eligible.len() == 1 {
+        return chosen(ChosenBy::OnlyEligible);
+    }
+    let own = &election.ballots[winner];
+    let ballot_of = |verdict: &Verdict| &election.ballots[&verdict.member];
+
+    // A member with more WAL was passed over, because it has much more to replay.
+    if eligible.iter().any(|other| other.reach > position && ballot_of(other).backlog > own.backlog)
+    {
+        let equals = eligible.iter().filter(|verdict| verdict.reach >= position).count();
+        return chosen(ChosenBy::Replay { equals });
+    }
+
+    let with_same_wal: Vec<&Ballot> = eligible
+        .iter()
+        .filter(|verdict| verdict.reach == position)
+        .map(|verdict| ballot_of(verdict))
+        .filter(|ballot| written_outside(state, ballot) == written_outside(state, own))
+        .collect();
+    let equals = with_same_wal.len();
+    if equals == 1 {
+        return chosen(ChosenBy::Position);
+    }
+    if election.preferred.as_ref() == Some(winner) {
+        return chosen(ChosenBy::Operator { equals });
+    }
+    let is_only_slower = |other: &&Ballot| {
+        other.priority == own.priority
+            && other.lacks_slot == own.lacks_slot
+            && other.backlog > own.backlog
     };
-    let equals = eligible.iter().filter(|verdict| is_equal(verdict)).count();
-    let rank = |member: &MemberName| {
-        election
-            .ballots
-            .get(member)
-            .map(|ballot| ((ballot.priority, ballot.lacks_slot), ballot.backlog))
-    };
-    let has_more_backlog = |other: &&Verdict| {
-        is_equal(other)
-            && rank(&other.member)
-                .zip(rank(winner))
-                .is_some_and(|(other, own)| other.0 == own.0 && other.1 > own.1)
-    };
-    let backlog = |member: &MemberName| election.ballots.get(member).map(|ballot| ballot.backlog);
-    let is_passed_over =
-        |other: &&Verdict| other.reach > position && backlog(&other.member) > backlog(winner);
-    let by = if eligible.len() == 1 {
-        ChosenBy::OnlyEligible
-    } else if eligible.iter().any(is_passed_over) {
-        ChosenBy::Replay {
-            equals: eligible.iter().filter(|verdict| verdict.reach >= position).count(),
-        }
-    } else if equals == 1 {
-        ChosenBy::Position
-    } else if election.preferred.as_ref() == Some(winner) {
-        ChosenBy::Operator { equals }
-    } else if eligible.iter().any(has_more_backlog) {
-        ChosenBy::Replay { equals }
-    } else {
-        ChosenBy::Priority { equals }
-    };
-    Choice { by, position: position.unwrap_or_default() }
+    if with_same_wal.iter().any(is_only_slower) {
+        return chosen(ChosenBy::Replay { equals });
+    }
+    chosen(ChosenBy::Priority { equals })
 }
 
 /// An operator wants another leader: the present epoch ends, or the open election is changed.
@@ -362,7 +375,10 @@ impl Apply for Failover {
         if allow_data_loss {
             state.end_recovery();
         }
-        request.candidate.iter().for_each(|name| state.permit_site_of(name));
+        // The candidate's site becomes the next one (rule T7).
+        if let Some(name) = &request.candidate {
+            state.permit_site_of(name);
+        }
         match state.election.as_mut() {
             Some(election) => {
                 election.preferred = request.candidate.or(election.preferred.take());
@@ -375,16 +391,15 @@ impl Apply for Failover {
                 }
                 state.switchover = None;
                 // A further request takes back nothing that was accepted, for example in a recovery.
-                let earlier = state.failover.take().filter(|earlier| {
-                    earlier.epoch == request.epoch && state.feature_level >= V0_4_0
-                });
-                state.failover = Some(FailoverRequest {
-                    allow_data_loss: request.allow_data_loss
-                        || earlier.as_ref().is_some_and(|request| request.allow_data_loss),
-                    holder_is_stopped: request.holder_is_stopped
-                        || earlier.is_some_and(|request| request.holder_is_stopped),
-                    ..request
-                });
+                let mut request = request;
+                if let Some(earlier) = &state.failover
+                    && earlier.epoch == request.epoch
+                    && state.feature_level >= V0_4_0
+                {
+                    request.allow_data_loss |= earlier.allow_data_loss;
+                    request.holder_is_stopped |= earlier.holder_is_stopped;
+                }
+                state.failover = Some(request);
             }
         }
         entry.record(state, at, &candidate, event);

@@ -37,11 +37,11 @@ impl Apply for RecordOutage {
         let Self { began, duration_ms, is_estimate, cause, from, to } = self;
         let is_repeated =
             state.journal.outages.iter().any(|outage| outage.began == began && outage.to == to);
-        // The time before the first leader is no outage.
-        let Some(from) = from.or_else(|| last_writer(state, to.epoch)).filter(|_| !is_repeated)
-        else {
+        if is_repeated {
             return Ok(());
-        };
+        }
+        // The time before the first leader is no outage.
+        let Some(from) = from.or_else(|| last_writer(state, to.epoch)) else { return Ok(()) };
         let between = |change: &&Change| from.epoch < change.epoch && change.epoch <= to.epoch;
         let changes: Vec<&Change> = state.changes.iter().filter(between).collect();
         let loss = changes.iter().map(|change| loss(change)).max().unwrap_or(OutageLoss::Nothing);

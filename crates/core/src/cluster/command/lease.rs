@@ -60,6 +60,7 @@ impl Apply for Renew {
             && support.as_ref() != state.support_terms()
             && safety_rules().supporters_seen;
         let guards_ttl = state.feature_level >= V0_2_0;
+        // An election has revoked each earlier epoch (rule S4).
         let record = held_record(state, epoch)?;
         if record.incarnation != incarnation {
             return Err(Rejection::OtherIncarnation(record.incarnation));
@@ -67,6 +68,9 @@ impl Apply for Renew {
         if record.evicted {
             return Err(Rejection::Evicted(epoch));
         }
+
+        // A renewal can be applied late, after a newer one. It must then not replace the terms on which the holder's guard relies
+        // (rules S2 and F5).
         let changes_terms = record.paused != paused || (guards_ttl && record.ttl_ms != ttl_ms);
         if (changes_terms || names_supporters) && record.renewals != seen {
             return Err(Rejection::Stale { epoch, renewals: record.renewals });
@@ -76,11 +80,14 @@ impl Apply for Renew {
         record.ttl_ms = ttl_ms;
         record.wal_lsn = record.wal_lsn.max(wal_lsn);
         record.paused = paused;
-        record.support =
-            support.filter(|_| !paused).map(|terms| Support { terms, ..Support::default() });
+        record.support = match support {
+            Some(terms) if !paused => Some(Support { terms, ..Support::default() }),
+            _ => None,
+        };
         // The target of a switchover leads now: the source can no longer reclaim the lease.
         state.transfer = None;
         state.last_renewal = at.or(state.last_renewal);
+        // No later election may end before this position (rule S7).
         if state.sync.record().is_some_and(|sync| sync.epoch == epoch) {
             let reported = acknowledged.map(|lsn| LogPosition { epoch, lsn });
             state.acknowledged = state.acknowledged.max(reported);

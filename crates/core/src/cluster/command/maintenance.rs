@@ -29,7 +29,7 @@ impl Apply for SetPause {
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { paused, at } = self;
-        if let Some(election) = state.election.as_ref().filter(|_| paused) {
+        if paused && let Some(election) = &state.election {
             return Err(Rejection::ElectionOpen(election.epoch));
         }
         if state.pause_wanted == paused {

@@ -70,7 +70,7 @@ impl Apply for AdvancePromotion {
                 state.promotion = Some(Promotion { refusal: Some(refusal), ..pending });
             }
             (PromotionStep::Complete(data), Some(pending)) => {
-                begin_with(state, &data, (member.clone(), incarnation), self.at)?;
+                begin_with(state, &data, member.clone(), incarnation, self.at)?;
                 remove_setting(state, pending.by, self.at);
                 let event = EventDetail::Promoted { end: data.end, shutdown: data.shutdown };
                 entry.record(state, self.at, &member, event);
@@ -99,7 +99,8 @@ impl Apply for AdvancePromotion {
 fn begin_with(
     state: &mut ClusterState,
     data: &PromotedData,
-    (member, incarnation): (MemberName, Incarnation),
+    member: MemberName,
+    incarnation: Incarnation,
     at: WallTime,
 ) -> Result<(), Rejection> {
     let position = data.end;

@@ -37,8 +37,10 @@ impl Apply for ChangeSettings {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { seen, settings, mut keys, mut by, at } = self;
         let current = state.settings_history.version();
-        let number = seen.checked_add(1).filter(|_| seen == current);
-        let number = number.ok_or(Rejection::OtherSettings(current))?;
+        if seen != current {
+            return Err(Rejection::OtherSettings(current));
+        }
+        let number = seen.checked_add(1).ok_or(Rejection::OtherSettings(current))?;
         // The timers of Raft follow from the profile, and cannot change while it runs.
         if settings.profile != state.settings.profile
             || Timings::for_profile(settings.profile, settings.ttl()).is_err()

@@ -27,23 +27,29 @@ impl RecordSlot {
             && self.result(state).as_ref() != state.settings_history.slots.get(&self.slot)
     }
 
+    /// What is known of the slot after this report; `None` if it can be forgotten.
     fn result(&self, state: &ClusterState) -> Option<SlotState> {
         let history = &state.settings_history;
-        match history.slots.get(&self.slot).cloned() {
-            // A slot that someone creates later under the same name is not dropped.
-            Some(SlotState::Removed { definition, mut left_on }) => {
-                left_on.retain(|name| {
-                    state.members.contains_key(name) && (self.exists || *name != self.member)
-                });
-                (!left_on.is_empty()).then_some(SlotState::Removed { definition, left_on })
+        let known = history.slots.get(&self.slot).cloned();
+
+        // Each member drops a removed slot once, so a slot that someone creates later under the same name remains.
+        if let Some(SlotState::Removed { definition, mut left_on }) = known {
+            left_on.retain(|name| state.members.contains_key(name));
+            if !self.exists {
+                left_on.retain(|name| *name != self.member);
             }
-            _ if !state.settings.slots.get(&self.slot).is_some_and(PermanentSlot::is_logical) => {
-                None
-            }
-            _ if self.exists => Some(SlotState::Created),
-            _ if history.slot_is_new(&self.slot, state.epoch()) => Some(SlotState::Awaited),
-            known => known,
+            return (!left_on.is_empty()).then_some(SlotState::Removed { definition, left_on });
         }
+        if !state.settings.slots.get(&self.slot).is_some_and(PermanentSlot::is_logical) {
+            return None;
+        }
+        if self.exists {
+            return Some(SlotState::Created);
+        }
+        if history.slot_is_new(&self.slot, state.epoch()) {
+            return Some(SlotState::Awaited);
+        }
+        known
     }
 }
 

@@ -41,6 +41,7 @@ impl Apply for ChangeSync {
         let Self { epoch, incarnation, generation, data_id, elections, why, at } = self;
         let holder = check_proposer(state, epoch, incarnation, generation)?;
         let event = match elections {
+            // The previous quorum stays in force until the new leader has passed the barrier (rule S9).
             Some(_) if state.barrier_pending() => {
                 return Err(Rejection::BarrierPending(epoch));
             }

@@ -209,8 +209,10 @@ fn answer(
 fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     let attempt = attempt(state, id)?.clone();
     let record = held_record(state, attempt.epoch)?.clone();
-    let bundle = attempt.bundle.clone().filter(|_| state.is_ready_for(&attempt));
-    let bundle = bundle.ok_or(Rejection::Upgrade(UpgradeConflict::NotReady))?;
+    let bundle = match &attempt.bundle {
+        Some(bundle) if state.is_ready_for(&attempt) => bundle.clone(),
+        _ => return Err(Rejection::Upgrade(UpgradeConflict::NotReady)),
+    };
     let previous = Previous {
         system_identifier: state.system_identifier().ok_or(OUTDATED)?,
         timelines: state.timelines.clone(),
@@ -221,15 +223,16 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     let UpgradePlan { from, to, .. } = attempt.plan;
     let reason = ChangeReason::Upgrade { from, to };
     let mut change = change_of(state, ChangeKind::Upgrade, &record.holder, at, reason);
-    (change.timeline, change.former_wal_lsn) =
-        (Some((FIRST_TIMELINE, bundle.new_end)), bundle.new_end);
+    change.timeline = Some((FIRST_TIMELINE, bundle.new_end));
+    change.former_wal_lsn = bundle.new_end;
 
     let epoch = grant(state, record.holder.clone(), record.incarnation);
     change_system(state, bundle.system_identifier, None);
     state.timelines = Timelines::default();
     state.timelines.begin_with(epoch, FIRST_TIMELINE, &[]);
     if let Some(record) = state.leader.as_mut() {
-        (record.reserved, record.wal_lsn) = (FIRST_TIMELINE, bundle.new_end);
+        record.reserved = FIRST_TIMELINE;
+        record.wal_lsn = bundle.new_end;
     }
     let ready =
         state.members.keys().filter_map(|name| Some((name.clone(), attempt.data_of(name)?)));
@@ -240,7 +243,8 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     let way_back = if attempt.plan.keeper.is_some() { WayBack::Open } else { WayBack::Closed };
     let plan = attempt.plan;
     let is_analyzed = false;
-    (state.upgrades.attempt, state.requested.upgrade) = (None, None);
+    state.upgrades.attempt = None;
+    state.requested.upgrade = None;
     state.upgrades.last =
         Some(Upgraded { id, plan, at, bundle, ready, previous, way_back, is_analyzed });
     Ok((record.holder, UpgradeEvent::Completed { from, to }))
@@ -283,7 +287,8 @@ fn change_system(state: &mut ClusterState, system_identifier: u64, previous: Opt
         Backups { archive, other_archive, key, key_exported, begun, ..Backups::default() };
     state.end_recovery();
     if let Some(recovery) = &mut state.recovery {
-        (recovery.archived, recovery.last_skipped) = (None, None);
+        recovery.archived = None;
+        recovery.last_skipped = None;
     }
 }
 
@@ -311,7 +316,8 @@ fn begin_undo(state: &mut ClusterState, id: u64) -> Applied {
     }
     let all = state.members.keys().cloned().collect();
     state.upgrades.undoing = Some(std::mem::replace(&mut state.fenced, all));
-    (state.upgrades.begun, state.switchover) = (id, None);
+    state.upgrades.begun = id;
+    state.switchover = None;
     Ok((keeper, UpgradeEvent::UndoRequested { to }))
 }
 
@@ -322,11 +328,14 @@ fn complete_undo(
     incarnation: Incarnation,
     at: WallTime,
 ) -> Applied {
-    let fenced_before = state.upgrades.undoing.clone().filter(|_| state.upgrades.begun == id);
-    let fenced_before = fenced_before.ok_or(OUTDATED)?;
+    if state.upgrades.begun != id {
+        return Err(OUTDATED);
+    }
+    let fenced_before = state.upgrades.undoing.clone().ok_or(OUTDATED)?;
     let (last, keeper) = state.upgrades.way_back().ok_or(NO_WAY_BACK)?;
     let last = last.clone();
     let keeper = keeper.clone();
+    // The new version could still accept writes (rule U5).
     if state.held().is_some() && safety_rules().undo_after_release {
         return Err(Rejection::Backup(BackupConflict::LeaseHeld));
     }
@@ -334,7 +343,9 @@ fn complete_undo(
     let end = last.bundle.old_end;
     let mut change =
         change_of(state, ChangeKind::UpgradeUndo, &keeper, at, ChangeReason::Undo { to });
-    (change.allow_data_loss, change.synchronous, change.former_wal_lsn) = (true, false, end);
+    change.allow_data_loss = true;
+    change.synchronous = false;
+    change.former_wal_lsn = end;
 
     state.timelines = last.previous.timelines.clone();
     grant(state, keeper.clone(), incarnation);

@@ -208,7 +208,7 @@ pub fn why_ineligible(
     evidence: &Evidence<'_>,
 ) -> Option<Ineligible> {
     let requirements = evidence.requirements().iter();
-    requirements.copied().find_map(|one| one.unmet(state, member, evidence))
+    requirements.copied().find_map(|requirement| requirement.unmet(state, member, evidence))
 }
 
 /// Whether a member with this status can be expected to stream soon, if it does not yet: it has valid data, nothing has failed,
@@ -321,8 +321,10 @@ impl Requirement {
             }
             Self::IsNotFenced => state.restrictions(member).is_fenced.then_some(Ineligible::Fenced),
             Self::IsAtActiveSite => {
-                let site = state.site_of(member).filter(|_| !state.site_may_lead(member));
-                site.map(|site| Ineligible::OtherSite(site.to_owned()))
+                if state.site_may_lead(member) {
+                    return None;
+                }
+                Some(Ineligible::OtherSite(state.site_of(member)?.to_owned()))
             }
             Self::IsReachable => status.is_none().then_some(Ineligible::Unreachable),
             Self::IsReady => match status? {
@@ -402,7 +404,10 @@ pub(crate) fn not_synchronous(
     member: &MemberName,
     data_id: crate::ids::DataId,
 ) -> Option<Ineligible> {
-    let sync = state.sync.record().filter(|_| !state.is_passed_over_for_commits(member))?;
+    if state.is_passed_over_for_commits(member) {
+        return None;
+    }
+    let sync = state.sync.record()?;
     let standby = Standby { member: member.clone(), data_id };
     (!sync.elections.voters.contains(&standby)).then_some(Ineligible::NotSynchronous)
 }

@@ -57,6 +57,18 @@ pub(crate) fn may_help(count: &Count) -> bool {
     )
 }
 
+/// Decides which member fetches. The first field that differs decides, and the higher value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct CandidateRank {
+    fitness: Reverse<Option<super::fitness::Unfit>>,
+    has_not_failed: bool,
+    wins_now: bool,
+    /// A member with more WAL has less to fetch.
+    position: Position,
+    is_named: bool,
+    priority: i32,
+}
+
 /// The members whose WAL can be continued, the best first.
 pub(crate) fn candidates<'a>(
     state: &ClusterState,
@@ -72,9 +84,15 @@ pub(crate) fn candidates<'a>(
     let mut candidates: Vec<&Verdict> = count.verdicts.iter().filter(can_continue).collect();
     candidates.sort_by_key(|verdict| {
         let is_named = open.preferred.as_ref() == Some(&verdict.member);
-        let rank = (verdict.chosen, verdict.position, is_named, verdict.priority);
         let ballot = &open.ballots[&verdict.member];
-        (ballot.unfitness(), ballot.non_electable, Reverse(rank))
+        Reverse(CandidateRank {
+            fitness: Reverse(ballot.unfitness()),
+            has_not_failed: !ballot.non_electable,
+            wins_now: verdict.chosen,
+            position: verdict.position,
+            is_named,
+            priority: verdict.priority,
+        })
     });
     candidates
 }
@@ -104,23 +122,24 @@ impl Fetch {
         present: &Count,
         are_conclusive: bool,
     ) -> bool {
+        if self.to <= self.from {
+            return false;
+        }
         let own = &open.ballots[&self.candidate];
-        let reach = state.timelines.reach(self.to, &[]);
-        let is_better_than = |winner: &Verdict| {
-            let ballot = &open.ballots[&winner.member];
+        if let Some(winner) = present.verdicts.iter().find(|verdict| verdict.chosen) {
+            let theirs = &open.ballots[&winner.member];
+            let reach = state.timelines.reach(self.to, &[]);
             let saves_commits = !are_conclusive && reach > winner.reach;
             // If all candidates have failed once, they take turns.
             let has_just_failed =
-                ballot.non_electable && open.former.as_ref() == Some(&winner.member);
-            let is_fitter = reach >= winner.reach
-                && (has_just_failed
-                    || ballot.is_last_resort() && !own.is_last_resort()
-                    || ballot.unfitness() > own.unfitness());
-            is_of_cluster(state, ballot) && (saves_commits || is_fitter)
-        };
-        let winner = present.verdicts.iter().find(|verdict| verdict.chosen);
-        if self.to <= self.from || !winner.is_none_or(is_better_than) {
-            return false;
+                theirs.non_electable && open.former.as_ref() == Some(&winner.member);
+            let is_fitter = has_just_failed
+                || theirs.is_last_resort() && !own.is_last_resort()
+                || theirs.unfitness() > own.unfitness();
+            let is_better = saves_commits || is_fitter && reach >= winner.reach;
+            if !is_better || !is_of_cluster(state, theirs) {
+                return false;
+            }
         }
         let mut afterwards = open.clone();
         let ballot = Ballot { position: self.to, history: Vec::new(), ..own.clone() };

@@ -112,11 +112,13 @@ impl Tags {
 
     /// The names of the faults of this kind that the leader does not share.
     fn beyond<'a>(&'a self, kind: Unfit, leader: Option<&'a Self>) -> Vec<&'a str> {
-        let leader = leader.filter(|_| kind.can_be_shared());
-        let is_shared = |name: &str| {
-            leader.is_some_and(|tags| tags.fault_names(kind).any(|faulty| faulty == name))
-        };
-        self.fault_names(kind).filter(|name| !is_shared(name)).collect()
+        let mut names: Vec<&str> = self.fault_names(kind).collect();
+        if kind.can_be_shared()
+            && let Some(leader) = leader
+        {
+            names.retain(|name| !leader.fault_names(kind).any(|shared| shared == *name));
+        }
+        names
     }
 
     fn unfitness(&self, leader: Option<&Self>) -> Option<Unfit> {
@@ -142,8 +144,10 @@ impl ClusterState {
 
     /// The extensions, databases or settings that make the member unfit for this reason.
     pub fn unfit_names(&self, member: &MemberName, kind: Unfit) -> Vec<&str> {
-        let record = self.members.get(member).filter(|_| kind.has_names());
-        record.map_or_else(Vec::new, |record| record.tags.beyond(kind, self.upstream_tags()))
+        match self.members.get(member) {
+            Some(record) if kind.has_names() => record.tags.beyond(kind, self.upstream_tags()),
+            _ => Vec::new(),
+        }
     }
 
     /// Whether the last leader has this fault.

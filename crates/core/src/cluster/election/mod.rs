@@ -9,14 +9,15 @@ pub mod fitness;
 pub mod protection;
 mod required;
 pub mod support;
+mod winner;
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use eligibility::{Evidence, Ineligible, why_ineligible};
 use protection::Protection;
+use required::Required;
 
-use crate::cluster::command::{Candidates, Rejection};
+use crate::cluster::command::Rejection;
 use crate::cluster::{
     Ballot, ClusterState, Election, FailoverRequest, LeaderRecord, LogPosition, OpenReason, Unfit,
     Verdict,
@@ -24,9 +25,6 @@ use crate::cluster::{
 use crate::ids::{Lsn, MemberName, Position, Timeline, WallTime};
 use crate::level::{V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0};
 use crate::safety_rules::safety_rules;
-
-/// A member with more WAL than the winner must be rewound, so it is passed over only for this many steps of backlog.
-const BACKLOG_WORTH_A_REWIND: u64 = 8;
 
 /// A leader that fails again within this many renewals of its lease, ten minutes by default, will probably keep failing.
 const RENEWALS_OF_A_RECOVERED_LEADER: u64 = 600;
@@ -84,56 +82,70 @@ pub fn judge(
 }
 
 /// Counts the ballots of an open election.
+///
+/// At first, only members without any flaw can win. Each further pass admits members with a more serious flaw, and runs only if
+/// there is no candidate yet. Each pass demands the ballots and the position of rule S7, so none can lose an acknowledged
+/// commit; only an operator can accept that.
 pub fn count(state: &ClusterState, election: &Election) -> Count {
-    let protection = if election.allow_data_loss { Protection::None } else { state.protection() };
-    let mut tally = Tally { state, election, protection, verdicts: Vec::new() };
-    let ballots = election.ballots.iter();
-    tally.verdicts = ballots.map(|(member, ballot)| tally.judge(member, ballot)).collect();
+    let mut tally = Tally::new(state, election);
     let mut result = tally.result_with_sites();
+
     // A leader that has failed once is restarted rather than replaced by an unfit member. If that has not helped, a member
     // that serves a part of the application is better than none.
-    if lacks_candidate(&result) && has_failed_again(state) {
+    if result.lacks_candidate() && has_failed_again(state) {
         result =
             tally.accept_unfit(result, |ballot| !ballot.non_electable && !ballot.other_collation);
     }
+
     // Members that have failed take turns, because the one with the most WAL may fail every time.
-    if lacks_candidate(&result)
-        && matches!(protection, Protection::Quorum(_))
-        && state.feature_level >= V0_5_0
-    {
-        tally.reconsider(|member, ballot| {
-            let is_next = ballot.non_electable && election.former.as_ref() != Some(member);
-            is_next.then(|| Ballot { non_electable: false, ..ballot.clone() })
-        });
+    let has_quorum = matches!(tally.protection, Protection::Quorum(_));
+    if result.lacks_candidate() && has_quorum && state.feature_level >= V0_5_0 {
+        tally.accept_failed(|member| election.former.as_ref() != Some(member));
         result = tally.result_with_sites();
     }
-    if lacks_candidate(&result) {
-        tally.reconsider(|_, ballot| {
-            ballot.non_electable.then(|| Ballot { non_electable: false, ..ballot.clone() })
-        });
+    if result.lacks_candidate() {
+        tally.accept_failed(|_| true);
         result = tally.result_with_sites();
     }
+
     result = tally.accept_unfit(result, |_| true);
-    if matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
-        result = tally.result_without_diverged().unwrap_or(result);
+
+    if result.lacks_position()
+        && let Some(without_diverged) = tally.result_without_diverged()
+    {
+        result = without_diverged;
     }
+
+    // An operator who allows data loss overrules objections against the data.
     if election.allow_data_loss && state.feature_level >= V0_2_0 {
         tally.reconsider(|member, ballot| accepted_by_operator(state, election, member, ballot));
         result = tally.result();
     }
+
     let mut verdicts = tally.verdicts;
-    let (required_position, winner) = result;
     for verdict in &mut verdicts {
-        verdict.chosen = winner.as_ref().ok() == Some(&verdict.member);
+        verdict.chosen = result.winner.as_ref() == Ok(&verdict.member);
     }
-    Count { verdicts, required_position, winner }
+    Count { verdicts, required_position: result.required, winner: result.winner }
 }
 
-/// The required position, and the winner, or an error if the election cannot be closed.
-type Standing = (Option<LogPosition>, Result<MemberName, Rejection>);
+/// The result of one pass of [`count`].
+struct PassResult {
+    required: Option<LogPosition>,
+    /// An error if the election cannot be closed.
+    winner: Result<MemberName, Rejection>,
+}
 
-fn lacks_candidate((_, winner): &Standing) -> bool {
-    matches!(winner, Err(Rejection::NoneEligible(_) | Rejection::PositionNotReached { .. }))
+impl PassResult {
+    /// Whether the ballots are sufficient, but no eligible member can win.
+    fn lacks_candidate(&self) -> bool {
+        self.lacks_position() || matches!(self.winner, Err(Rejection::NoneEligible(_)))
+    }
+
+    /// Whether only members that are not eligible have the required position.
+    fn lacks_position(&self) -> bool {
+        matches!(self.winner, Err(Rejection::PositionNotReached { .. }))
+    }
 }
 
 /// Whether the last leader has succeeded itself in an election, and has not lasted.
@@ -155,22 +167,40 @@ struct Tally<'a> {
     verdicts: Vec<Verdict>,
 }
 
-impl Tally<'_> {
+impl<'a> Tally<'a> {
+    fn new(state: &'a ClusterState, election: &'a Election) -> Self {
+        let protection =
+            if election.allow_data_loss { Protection::None } else { state.protection() };
+        let mut tally = Self { state, election, protection, verdicts: Vec::new() };
+        for (member, ballot) in &election.ballots {
+            tally.verdicts.push(tally.judge(member, ballot));
+        }
+        tally
+    }
+
+    /// The ballot as it was cast, whatever a pass has overlooked since.
+    fn ballot(&self, verdict: &Verdict) -> &'a Ballot {
+        &self.election.ballots[&verdict.member]
+    }
+
     fn judge(&self, member: &MemberName, ballot: &Ballot) -> Verdict {
         // With an election quorum, the lag needs no limit: the required position covers all acknowledged commits.
         let limits_lag =
             !self.election.allow_data_loss && !matches!(self.protection, Protection::Quorum(_));
-        let written = limits_lag.then_some(self.election.wal_lsn);
+        let written = if limits_lag { Some(self.election.wal_lsn) } else { None };
         let mut verdict = judge(self.state, member, ballot, written);
+
         let Election { reason, is_requested, preferred, .. } = self.election;
-        if (*reason == OpenReason::Operator || *is_requested) && preferred.as_ref() == Some(member)
-        {
-            verdict.ineligible.take_if(|why| matches!(why, Ineligible::Unfit(_)));
+        let is_named_by_operator = (*reason == OpenReason::Operator || *is_requested)
+            && preferred.as_ref() == Some(member);
+        let is_excused = match verdict.ineligible {
+            Some(Ineligible::Unfit(_)) => is_named_by_operator,
+            Some(Ineligible::Diverged { .. }) => self.may_win_if_diverged(verdict.reach),
+            _ => false,
+        };
+        if is_excused {
+            verdict.ineligible = None;
         }
-        let may_continue = self.may_win_if_diverged(verdict.reach);
-        verdict
-            .ineligible
-            .take_if(|why| may_continue && matches!(why, Ineligible::Diverged { .. }));
         verdict
     }
 
@@ -199,11 +229,11 @@ impl Tally<'_> {
     /// Until the election has a candidate, admits unfit members, those with the least serious reason first.
     fn accept_unfit(
         &mut self,
-        mut result: Standing,
+        mut result: PassResult,
         may_win: impl Fn(&Ballot) -> bool,
-    ) -> Standing {
+    ) -> PassResult {
         for kind in Unfit::ALL {
-            if !lacks_candidate(&result) {
+            if !result.lacks_candidate() {
                 break;
             }
             self.reconsider(|_, ballot| {
@@ -215,152 +245,64 @@ impl Tally<'_> {
         result
     }
 
+    /// Admits members whose server has failed in their last lease.
+    fn accept_failed(&mut self, may_win: impl Fn(&MemberName) -> bool) {
+        self.reconsider(|member, ballot| {
+            let is_next = ballot.non_electable && may_win(member);
+            is_next.then(|| Ballot { non_electable: false, ..ballot.clone() })
+        });
+    }
+
     fn eligible(&self) -> impl Iterator<Item = &Verdict> {
         self.verdicts.iter().filter(|verdict| verdict.ineligible.is_none())
     }
 
-    fn result(&self) -> Standing {
-        let (required, has_ballots) = self.required();
-        (required, has_ballots.and_then(|()| self.winner(required)))
+    fn result(&self) -> PassResult {
+        let Required { position, has_ballots } = self.required();
+        let winner = has_ballots.and_then(|()| self.winner(position));
+        PassResult { required: position, winner }
     }
 
     /// The rule of feature level 2, at which diverged data never wins. Diverged WAL was never acknowledged, so if the
     /// other ballots are sufficient, the result is the same as if the diverged members had not voted.
-    fn result_without_diverged(&self) -> Option<Standing> {
-        let applies = self.state.feature_level >= V0_2_0 && !self.gives_up_timelines();
-        let mut others = applies.then(|| self.clone())?;
-        others.verdicts.retain(|one| !matches!(one.ineligible, Some(Ineligible::Diverged { .. })));
-        Some(others.result()).filter(|(_, winner)| winner.is_ok())
+    fn result_without_diverged(&self) -> Option<PassResult> {
+        if self.state.feature_level < V0_2_0 || self.gives_up_timelines() {
+            return None;
+        }
+        let mut others = self.clone();
+        others
+            .verdicts
+            .retain(|verdict| !matches!(verdict.ineligible, Some(Ineligible::Diverged { .. })));
+        let result = others.result();
+        result.winner.is_ok().then_some(result)
     }
 
-    /// A member at another site can have more WAL than was acknowledged, but cannot lead. No election waits for its ballot, so
-    /// if the other ballots are sufficient, the result is the same as if it had not voted. This does not apply if a near
-    /// member may have been restored from a snapshot, because only the distant ballot might show what it has lost.
-    fn result_with_sites(&self) -> Standing {
+    /// A member at another site can have more WAL than was acknowledged, but cannot lead (rule T2). No election waits for its
+    /// ballot, so if the other ballots are sufficient, the result is the same as if it had not voted.
+    fn result_with_sites(&self) -> PassResult {
         let result = self.result();
-        if !matches!(result.1, Err(Rejection::PositionNotReached { .. })) {
+        if !result.lacks_position() {
             return result;
         }
         let mut near = self.clone();
-        near.verdicts.retain(|one| self.state.site_may_lead(&one.member));
-        let are_trusted =
-            near.verdicts.iter().all(|one| !self.election.ballots[&one.member].restarted);
-        Some(near.result()).filter(|(_, winner)| are_trusted && winner.is_ok()).unwrap_or(result)
+        near.verdicts.retain(|verdict| self.state.site_may_lead(&verdict.member));
+
+        // A near member may have been restored from a snapshot. Only the distant ballot might show what it has lost.
+        if near.verdicts.iter().any(|verdict| self.ballot(verdict).restarted) {
+            return result;
+        }
+        let near_result = near.result();
+        if near_result.winner.is_ok() { near_result } else { result }
     }
 
     /// How much of the cluster's history the member has. For diverged data, this is the fork point.
     fn shared(&self, verdict: &Verdict) -> Option<LogPosition> {
         let timelines = &self.state.timelines;
-        let ballot = &self.election.ballots[&verdict.member];
-        let fork = timelines.diverges_at(verdict.position, &ballot.history);
-        let fork = fork.filter(|_| self.gives_up_timelines());
-        fork.map_or(verdict.reach, |fork| timelines.reach(fork, &[]))
-    }
-
-    /// In a recovery: the position of a survivor that has followed a later leader than the log knows. It has all commits
-    /// that the lost majority has kept.
-    fn beyond_log(&self, verdict: &Verdict) -> Option<Position> {
-        let state = self.state;
-        let ballot = &self.election.ballots[&verdict.member];
-        let is_later =
-            state.timelines.recorded.keys().all(|timeline| *timeline < ballot.position.timeline);
-        let is_by_hand = matches!(ballot.ineligible, Some(Ineligible::UnknownTimeline(_)));
-        let applies = state.feature_level >= V0_4_0 && state.is_recovery_candidate(&verdict.member);
-        (applies && is_later && !is_by_hand && !ballot.unknown_origin).then_some(ballot.position)
-    }
-
-    /// A member that has the required position, and can accept writes much sooner than the one with the most WAL. What it
-    /// lacks was never acknowledged by the synchronous standbys.
-    fn faster_than(&self, best: &Verdict, required: Option<LogPosition>) -> Option<&Verdict> {
-        let Election { ballots, preferred, former, .. } = self.election;
-        let is_conclusive = matches!(self.protection, Protection::Quorum(_))
-            && self.state.recovery.is_none()
-            && ballots.values().all(|ballot| !ballot.restarted);
-        let (required, most) =
-            required.zip(best.reach).filter(|_| is_conclusive && preferred.is_none())?;
-        let slow = &ballots[&best.member];
-        let is_faster = |verdict: &&Verdict| {
-            let ballot = &ballots[&verdict.member];
-            let has_enough = self.shared(verdict).is_some_and(|own| {
-                own >= required
-                    && own.epoch == most.epoch
-                    && self.state.settings.permits_lag(most.lsn.bytes_since(own.lsn))
-            });
-            has_enough
-                && ballot.backlog.saturating_add(BACKLOG_WORTH_A_REWIND) <= slow.backlog
-                && ballot.priority >= slow.priority
-                && (slow.lacks_slot || !ballot.lacks_slot)
-                && former.as_ref() != Some(&verdict.member)
-        };
-        self.eligible()
-            .filter(is_faster)
-            .min_by_key(|verdict| (ballots[&verdict.member].backlog, Reverse(verdict.reach)))
-    }
-
-    /// The eligible member with the most WAL. Among equals, the operator's choice wins, then a member other than a
-    /// leader that has failed or that the operator has deposed, then the highest priority, then one that has the
-    /// permanent slots, then the one with the least WAL to replay, then the first name.
-    fn winner(&self, required: Option<LogPosition>) -> Result<MemberName, Rejection> {
-        let Election { preferred, former, reason, .. } = self.election;
-        let best = self.eligible().max_by_key(|verdict| {
-            let is = |name: &Option<MemberName>| name.as_ref() == Some(&verdict.member);
-            let has_failed = self.election.ballots[&verdict.member].non_electable;
-            let comes_last = is(former) && (has_failed || *reason == OpenReason::Operator);
-            let choice = (is(preferred), !comes_last || self.state.feature_level < V0_3_0);
-            let has_tag = self
-                .state
-                .members
-                .get(&verdict.member)
-                .is_some_and(|member| member.tags.nofailover);
-            (
-                self.beyond_log(verdict),
-                self.shared(verdict),
-                verdict.reach,
-                written_outside(self.state, &self.election.ballots[&verdict.member]),
-                choice,
-                !has_tag,
-                verdict.priority,
-                !self.election.ballots[&verdict.member].lacks_slot,
-                Reverse(self.election.ballots[&verdict.member].backlog),
-                Reverse(&verdict.member),
-            )
-        });
-        let Some(best) = best else { return Err(none_eligible(&self.verdicts)) };
-        let latest =
-            self.verdicts.iter().filter(|verdict| self.beyond_log(verdict) > self.beyond_log(best));
-        if let Some(Verdict { member, ineligible, reach, .. }) =
-            latest.max_by_key(|verdict| self.beyond_log(verdict))
-        {
-            let member = member.clone();
-            let required = reach.unwrap_or_default();
-            let why = ineligible.clone();
-            return Err(Rejection::PositionNotReached { member, required, why });
+        match timelines.diverges_at(verdict.position, &self.ballot(verdict).history) {
+            Some(fork) if self.gives_up_timelines() => timelines.reach(fork, &[]),
+            _ => verdict.reach,
         }
-        if best.reach >= required || self.beyond_log(best).is_some() {
-            return Ok(self.faster_than(best, required).unwrap_or(best).member.clone());
-        }
-        let has_it = |one: &&Verdict| {
-            one.reach >= required && !self.election.ballots[&one.member].unknown_origin
-        };
-        let is_exact = |one: &&Verdict| one.reach == required;
-        let mut holders = self.verdicts.iter().filter(has_it);
-        let required = required.unwrap_or_default();
-        Err(match holders.clone().find(is_exact).or_else(|| holders.next()) {
-            Some(Verdict { member, ineligible, .. }) => {
-                let member = member.clone();
-                let why = ineligible.clone();
-                Rejection::PositionNotReached { member, required, why }
-            }
-            None => Rejection::AcknowledgedMissing(required),
-        })
     }
-}
-
-fn none_eligible(verdicts: &[Verdict]) -> Rejection {
-    let why =
-        |verdict: &Verdict| verdict.ineligible.clone().map(|why| (verdict.member.clone(), why));
-    let members: Vec<(MemberName, Ineligible)> = verdicts.iter().filter_map(why).collect();
-    Rejection::NoneEligible(Candidates::Ineligible(members))
 }
 
 /// The candidate for which an operator has allowed the loss of data.
@@ -370,7 +312,10 @@ fn none_eligible(verdicts: &[Verdict]) -> Rejection {
 fn named_with_loss<'a>(state: &ClusterState, election: &'a Election) -> Option<&'a MemberName> {
     let is_recovering = state.feature_level >= V0_4_0
         && state.recovery.as_ref().is_some_and(|recovery| !recovery.candidates.is_empty());
-    election.preferred.as_ref().filter(|_| election.allow_data_loss && !is_recovering)
+    if !election.allow_data_loss || is_recovering {
+        return None;
+    }
+    election.preferred.as_ref()
 }
 
 /// The ballot without the objections that an operator overrules by allowing data loss; `None` if it stays as it is.
@@ -381,10 +326,14 @@ fn accepted_by_operator(
     ballot: &Ballot,
 ) -> Option<Ballot> {
     let is_named = named_with_loss(state, election) == Some(member);
-    let by_hand = before_promotion_by_hand(state, ballot);
-    let before_promotion = by_hand
-        .filter(|(_, timeline)| is_named || accepts_timeline(state, election, member, *timeline));
-    let before_promotion = before_promotion.map(|(ballot, _)| ballot);
+    let before_promotion = match before_promotion_by_hand(state, ballot) {
+        Some((before, timeline))
+            if is_named || accepts_timeline(state, election, member, timeline) =>
+        {
+            Some(before)
+        }
+        _ => None,
+    };
     if state.feature_level < V0_3_0 {
         return before_promotion;
     }
@@ -406,9 +355,16 @@ fn without_reservations(ballot: Ballot) -> Ballot {
 
 /// The end of the WAL on a timeline that was begun outside Howdah.
 pub(crate) fn written_outside(state: &ClusterState, ballot: &Ballot) -> Option<Lsn> {
-    let Ballot { position, written_to, .. } = *ballot;
-    let followed = (!state.timelines.is_known(position.timeline)).then_some(position.lsn);
-    written_to.or(followed).filter(|_| state.feature_level >= V0_4_0)
+    if state.feature_level < V0_4_0 {
+        return None;
+    }
+    // The member has begun this timeline itself, so its ballot states the WAL on it separately.
+    if ballot.written_to.is_some() {
+        return ballot.written_to;
+    }
+    // The member has only followed such a timeline.
+    let Position { timeline, lsn } = ballot.position;
+    if state.timelines.is_known(timeline) { None } else { Some(lsn) }
 }
 
 /// Whether the data of a member that the operator has not named may win, although it is on a timeline that was not granted.

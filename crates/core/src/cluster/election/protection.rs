@@ -19,8 +19,11 @@ pub enum Protection<'a> {
 }
 
 impl ClusterState {
-    /// It follows from the settings, so that there is no moment without protection after a bootstrap, a restore, or a
-    /// change of `synchronous_mode`. An open election keeps it, because its commits were acknowledged under the old mode.
+    /// What an election must do to keep the acknowledged commits (rule S7).
+    ///
+    /// The settings count even before a quorum is recorded, so that there is no moment without protection after a bootstrap, a
+    /// restore, or a change of `synchronous_mode`. If the mode is switched off during an election, the protection remains,
+    /// because the commits were acknowledged under the old mode.
     pub fn protection(&self) -> Protection<'_> {
         let was_wanted = self.election.as_ref().is_some_and(|open| open.was_synchronous);
         let is_wanted = (self.settings.synchronous_mode != Mode::Off || was_wanted)
@@ -48,6 +51,9 @@ impl ClusterState {
     /// The WAL that one of the last leaders is known to have had: that with which it won, and the start of its timeline.
     /// A member with this name and less WAL has other data, for example on a machine that had been replaced.
     pub fn held_by_last_leader(&self, leader: &MemberName) -> Option<LogPosition> {
+        if self.feature_level < V0_4_0 {
+            return None;
+        }
         let held = |change: &Change| {
             let won_with = change
                 .verdicts
@@ -58,7 +64,7 @@ impl ClusterState {
             start.and_then(|start| self.timelines.reach(start, &[])).or(won_with)
         };
         let changes = self.since_last_writer().filter(|change| change.to == *leader);
-        changes.filter_map(held).max().filter(|_| self.feature_level >= V0_4_0)
+        changes.filter_map(held).max()
     }
 
     /// The changes of leader, newest first, back to the last one that began a timeline or accepted a loss.

@@ -8,18 +8,31 @@ use crate::ids::Position;
 use crate::level::{V0_3_0, V0_5_0};
 use crate::safety_rules::safety_rules;
 
-/// The required position, and an error if ballots are missing.
-type Required = (Option<LogPosition>, Result<(), Rejection>);
+pub(super) struct Required {
+    /// The winner must have the WAL up to here.
+    pub position: Option<LogPosition>,
+    /// An error if ballots are missing.
+    pub has_ballots: Result<(), Rejection>,
+}
 
 impl Tally<'_> {
     pub(super) fn required(&self) -> Required {
-        let (by_ballots, has_ballots) = match self.protection {
-            Protection::None => return (self.without_protection(), self.has_survivors()),
+        let mut required = match self.protection {
+            Protection::None => {
+                return Required {
+                    position: self.without_protection(),
+                    has_ballots: self.has_survivors(),
+                };
+            }
             Protection::LeaderOnly => self.by_last_leaders(),
             Protection::Quorum(sync) => self.by_quorum(sync),
         };
-        let by_log = self.state.acknowledged.filter(|_| safety_rules().acknowledged);
-        (by_ballots.max(by_log), has_ballots)
+        // A voter can have lost WAL without knowing it, for example on a machine that was restored from a snapshot. The log
+        // remembers how far commits were acknowledged.
+        if safety_rules().acknowledged {
+            required.position = required.position.max(self.state.acknowledged);
+        }
+        required
     }
 
     /// No commit was promised to be on other members, so only eligible ballots count. An operator who allows data loss
@@ -47,73 +60,109 @@ impl Tally<'_> {
         if missing.is_empty() { Ok(()) } else { Err(Rejection::SurvivorsMissing(missing)) }
     }
 
+    /// No standby was synchronous yet, so only the last leaders are known to have the acknowledged commits. One of them must vote.
     fn by_last_leaders(&self) -> Required {
         let leaders = self.state.last_leaders();
         let complete = self.verdicts.iter().filter(|verdict| {
             leaders.contains(&verdict.member)
                 && verdict.reach >= self.state.held_by_last_leader(&verdict.member)
-                && !self.election.ballots[&verdict.member].unknown_origin
+                && !self.ballot(verdict).unknown_origin
         });
-        let required = complete.filter_map(|verdict| verdict.reach).max();
-        (required, required.map(drop).ok_or(Rejection::LeaderMissing(leaders)))
+        let position = complete.filter_map(|verdict| verdict.reach).max();
+        let has_ballots = match position {
+            Some(_) => Ok(()),
+            None => Err(Rejection::LeaderMissing(leaders)),
+        };
+        Required { position, has_ballots }
     }
 
     /// The recorded number of synchronous standbys must vote, or one complete member. Their ballots count whether they
     /// are eligible or not, because every acknowledged commit is on one of them.
     fn by_quorum(&self, sync: &SyncRecord) -> Required {
-        // The data id matters: a member whose data was replaced may lack commits that it has acknowledged.
-        let standby = |verdict: &Verdict| Standby {
-            member: verdict.member.clone(),
-            data_id: self.election.ballots[&verdict.member].data_id,
-        };
-        let is_voter = |verdict: &Verdict| sync.elections.voters.contains(&standby(verdict));
-        let is_complete = |verdict: &Verdict| {
-            sync.complete.contains(&standby(verdict))
-                || self.has_followed_later_leader(sync, verdict)
-        };
-        let verdicts = || self.verdicts.iter();
+        let mut position = self.highest_in_quorum(sync);
+        if let Some(limit) = self.start_of_later_leader(sync) {
+            position = position.map(|highest| highest.min(limit));
+        }
+        let all: Vec<&Verdict> = self.verdicts.iter().collect();
+        let has_ballots =
+            if self.meet_quorum(sync, &all) { Ok(()) } else { Err(self.votes_missing(sync)) };
+        Required { position, has_ballots }
+    }
+
+    /// The data id matters: a member whose data was replaced may lack commits that it has acknowledged.
+    fn standby(&self, verdict: &Verdict) -> Standby {
+        Standby { member: verdict.member.clone(), data_id: self.ballot(verdict).data_id }
+    }
+
+    fn is_voter(&self, sync: &SyncRecord, verdict: &Verdict) -> bool {
+        sync.elections.voters.contains(&self.standby(verdict))
+    }
+
+    /// Whether this member alone is known to have every acknowledged commit.
+    fn is_complete(&self, sync: &SyncRecord, verdict: &Verdict) -> bool {
+        sync.complete.contains(&self.standby(verdict))
+            || self.has_followed_later_leader(sync, verdict)
+    }
+
+    /// Whether every acknowledged commit is on at least one of these members.
+    fn meet_quorum(&self, sync: &SyncRecord, verdicts: &[&Verdict]) -> bool {
+        let votes = verdicts.iter().filter(|verdict| self.is_voter(sync, verdict)).count();
+        votes >= sync.elections.votes
+            || verdicts.iter().any(|verdict| self.is_complete(sync, verdict))
+    }
+
+    fn highest_in_quorum(&self, sync: &SyncRecord) -> Option<LogPosition> {
+        let mut counted: Vec<&Verdict> = self.verdicts.iter().collect();
+
         // A member gets its place in the quorum before it streams, so its data can be foreign, at any position. If the other
         // ballots are sufficient, the result is the same as if that member had not voted.
-        let is_known = |verdict: &&Verdict| !self.election.ballots[&verdict.member].unknown_origin;
-        let known = || verdicts().filter(is_known);
-        let ignores_unknown = self.state.feature_level >= V0_5_0
-            && (known().filter(|verdict| is_voter(verdict)).count() >= sync.elections.votes
-                || known().any(is_complete));
-        let highest = verdicts()
-            .filter(|verdict| is_known(verdict) || !ignores_unknown)
-            .filter(|verdict| is_voter(verdict) || is_complete(verdict))
-            .filter(|one| one.ineligible.is_none() || safety_rules().required_position_first)
-            .filter_map(|verdict| verdict.reach)
-            .max();
-        // A later leader began with all acknowledged commits, and has acknowledged none.
-        let forks = || self.state.timelines.forks_after(sync.epoch);
-        // If nothing was acknowledged in the epoch of the quorum, that leader can have begun on an earlier timeline.
-        let earlier = || forks().min().filter(|_| self.state.feature_level >= V0_5_0);
-        let limit = forks().filter(|fork| fork.epoch == sync.epoch).min().or_else(earlier);
-        let limit = limit.filter(|_| self.gives_up_timelines());
-        let required = highest.map(|highest| limit.map_or(highest, |limit| limit.min(highest)));
-        let have = verdicts().filter(|verdict| is_voter(verdict)).count();
-        if have >= sync.elections.votes || verdicts().any(is_complete) {
-            return (required, Ok(()));
+        let mut known = counted.clone();
+        known.retain(|verdict| !self.ballot(verdict).unknown_origin);
+        if self.state.feature_level >= V0_5_0 && self.meet_quorum(sync, &known) {
+            counted = known;
         }
-        let has_voted = |voter: &Standby| verdicts().any(|verdict| standby(verdict) == *voter);
-        let missing = sync.elections.voters.iter().filter(|voter| !has_voted(voter));
-        let votes_missing = Rejection::VotesMissing {
-            have,
+
+        counted.retain(|verdict| self.is_voter(sync, verdict) || self.is_complete(sync, verdict));
+        if !safety_rules().required_position_first {
+            counted.retain(|verdict| verdict.ineligible.is_none());
+        }
+        counted.iter().filter_map(|verdict| verdict.reach).max()
+    }
+
+    /// A leader after the epoch of the quorum began with all acknowledged commits, and has acknowledged none itself. No WAL
+    /// after the start of its timeline is therefore required.
+    fn start_of_later_leader(&self, sync: &SyncRecord) -> Option<LogPosition> {
+        if !self.gives_up_timelines() {
+            return None;
+        }
+        let forks = || self.state.timelines.forks_after(sync.epoch);
+        if let Some(fork) = forks().filter(|fork| fork.epoch == sync.epoch).min() {
+            return Some(fork);
+        }
+        // If nothing was acknowledged in the epoch of the quorum, that leader can have begun on an earlier timeline.
+        if self.state.feature_level >= V0_5_0 { forks().min() } else { None }
+    }
+
+    fn votes_missing(&self, sync: &SyncRecord) -> Rejection {
+        let voted: Vec<Standby> =
+            self.verdicts.iter().map(|verdict| self.standby(verdict)).collect();
+        let voters = &sync.elections.voters;
+        let missing = voters.iter().filter(|voter| !voted.contains(voter));
+        Rejection::VotesMissing {
+            have: voted.iter().filter(|standby| voters.contains(standby)).count(),
             need: sync.elections.votes,
             missing: missing.map(|voter| voter.member.clone()).collect(),
-            complete: sync.complete.iter().map(|one| one.member.clone()).collect(),
-        };
-        (required, Err(votes_missing))
+            complete: sync.complete.iter().map(|standby| standby.member.clone()).collect(),
+        }
     }
 
     /// Whether the data has all the WAL with which a leader after the epoch of the quorum began.
     fn has_followed_later_leader(&self, sync: &SyncRecord, verdict: &Verdict) -> bool {
+        if self.ballot(verdict).unknown_origin || !self.gives_up_timelines() {
+            return false;
+        }
         let Position { timeline, lsn } = verdict.position;
-        let later =
-            self.state.timelines.recorded.get(&timeline).filter(|record| record.epoch > sync.epoch);
-        later.and_then(|record| record.parent).is_some_and(|fork| lsn >= fork.end)
-            && !self.election.ballots[&verdict.member].unknown_origin
-            && self.gives_up_timelines()
+        let Some(record) = self.state.timelines.recorded.get(&timeline) else { return false };
+        record.epoch > sync.epoch && record.parent.is_some_and(|fork| lsn >= fork.end)
     }
 }

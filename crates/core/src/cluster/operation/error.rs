@@ -130,7 +130,8 @@ levels!(enum OperationError {
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
 pub fn postgres_version_number(text: &str) -> Option<u32> {
     let (major, minor) = text.split_once('.').unwrap_or((text, "0"));
-    let (major, minor): (u32, u32) = (major.parse().ok()?, minor.parse().ok()?);
+    let major: u32 = major.parse().ok()?;
+    let minor: u32 = minor.parse().ok()?;
     major.checked_mul(10_000)?.checked_add(minor)
 }
 

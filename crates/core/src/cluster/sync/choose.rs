@@ -77,6 +77,35 @@ pub struct SyncPolicy {
     pub max_lag: Option<u64>,
 }
 
+/// The order in which standbys become synchronous. The first field that differs decides, and the higher value wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Preference<'a> {
+    /// Its copy of a commit survives the loss of the leader's zone.
+    is_in_other_zone: bool,
+    /// A switchover needs a synchronous standby.
+    is_next_leader: bool,
+    priority: u32,
+    is_complete: bool,
+    /// Each change of the quorum takes several steps, so a standby keeps its place.
+    is_synchronous: bool,
+    flushed: Lsn,
+    first_name: Reverse<&'a Standby>,
+}
+
+impl<'a> Preference<'a> {
+    fn of(candidate: &'a Candidate, present: &CommitQuorum) -> Self {
+        Self {
+            is_in_other_zone: !candidate.is_in_leaders_zone,
+            is_next_leader: candidate.is_next_leader,
+            priority: candidate.priority,
+            is_complete: !candidate.is_incomplete,
+            is_synchronous: present.standbys.contains(&candidate.standby),
+            flushed: candidate.flushed,
+            first_name: Reverse(&candidate.standby),
+        }
+    }
+}
+
 /// The commit quorum to use; `None` if `synchronous_mode` is off or no standby is eligible. `written` is the
 /// primary's own position.
 pub fn choose(
@@ -88,29 +117,24 @@ pub fn choose(
     let near = |candidate: &Candidate| {
         policy.max_lag.is_none_or(|max| written.0.saturating_sub(candidate.flushed.0) <= max)
     };
-    let mut eligible: Vec<&Candidate> =
-        candidates.iter().filter(|one| one.streaming && one.is_permitted() && near(one)).collect();
-    if eligible.iter().filter(|one| !one.is_in_leaders_zone).count() >= policy.count.max(1) {
-        eligible.retain(|one| !one.is_in_leaders_zone);
+    let mut eligible: Vec<&Candidate> = candidates
+        .iter()
+        .filter(|candidate| candidate.streaming && candidate.is_permitted() && near(candidate))
+        .collect();
+    // If the other zones have enough standbys, a commit must reach one of them.
+    if eligible.iter().filter(|candidate| !candidate.is_in_leaders_zone).count()
+        >= policy.count.max(1)
+    {
+        eligible.retain(|candidate| !candidate.is_in_leaders_zone);
     }
-    let selected = |candidate: &Candidate| present.standbys.contains(&candidate.standby);
-    eligible.sort_by_key(|one| {
-        (
-            one.is_in_leaders_zone,
-            !one.is_next_leader,
-            Reverse(one.priority),
-            one.is_incomplete,
-            !selected(one),
-            Reverse(one.flushed),
-            one.standby.clone(),
-        )
-    });
+    eligible.sort_by_key(|candidate| Reverse(Preference::of(candidate, present)));
     match policy.mode {
         Mode::Off => return None,
         Mode::On => eligible.truncate(policy.count.max(1)),
         Mode::Quorum => {}
     }
-    let standbys: BTreeSet<Standby> = eligible.iter().map(|one| one.standby.clone()).collect();
+    let standbys: BTreeSet<Standby> =
+        eligible.iter().map(|candidate| candidate.standby.clone()).collect();
     let acks = match policy.mode {
         Mode::Quorum => policy.count.clamp(1, standbys.len().max(1)),
         _ => standbys.len(),
@@ -191,11 +215,11 @@ mod tests {
     fn standbys_that_may_not_be_synchronous_are_not_selected() {
         type Change = fn(&mut Candidate);
         let changes: [(&str, Change); 5] = [
-            ("not streaming", |one| one.streaming = false),
-            ("nofailover", |one| one.may_lead = false),
-            ("nosync", |one| one.nosync = true),
-            ("sync_priority: 0", |one| one.priority = 0),
-            ("far behind", |one| one.flushed = Lsn(0)),
+            ("not streaming", |candidate| candidate.streaming = false),
+            ("nofailover", |candidate| candidate.may_lead = false),
+            ("nosync", |candidate| candidate.nosync = true),
+            ("sync_priority: 0", |candidate| candidate.priority = 0),
+            ("far behind", |candidate| candidate.flushed = Lsn(0)),
         ];
         let policy = SyncPolicy { max_lag: Some(500), ..QUORUM };
         for (what, change) in changes {

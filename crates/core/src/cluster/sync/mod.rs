@@ -148,7 +148,7 @@ impl std::fmt::Display for Standby {
 }
 
 pub fn names<'a>(standbys: impl IntoIterator<Item = &'a Standby>) -> String {
-    crate::text::standbys(standbys.into_iter().map(|one| &one.member))
+    crate::text::standbys(standbys.into_iter().map(|standby| &standby.member))
 }
 
 /// `1 of n2, n3`, or only the names if all of them are needed.

@@ -36,11 +36,11 @@ pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<
     let decision = match (answer_of(view, &fetch.candidate), need) {
         (Some(ArchiveAnswer::Failed), Need::BetterResult | Need::SmallerLoss) => return None,
         _ if fetch.candidate == view.me => carry_out(view, open, fetch, need),
-        // The others say why the election is blocked.
+        // The candidate has asked in vain. The other members then report why the election is blocked.
         (Some(_), Need::NoWinner) => return None,
         _ => Decision::wait(Reason::AwaitsWal { fetch: Box::new(fetch), need }),
     };
-    // A status can become outdated.
+    // The candidate's status can become outdated without an event, so decide again soon.
     Some(decision.until(view.now + view.timings.probe_every))
 }
 
@@ -56,8 +56,11 @@ fn need(view: &View<'_>, open: &Election, count: &Count) -> Option<Need> {
     // The leader records a segment after it has stored it, and cannot do so if it is cut off.
     let lacks_leader = open.former.as_ref().is_some_and(|name| !open.ballots.contains_key(name));
     let accepts_loss = open.allow_data_loss || matches!(state.protection(), Protection::None);
-    let need = if open.allow_data_loss { Need::SmallerLoss } else { Need::BetterResult };
-    (is_known_to_have_more || accepts_loss && lacks_leader).then_some(need)
+    let may_have_more = is_known_to_have_more || accepts_loss && lacks_leader;
+    if !may_have_more {
+        return None;
+    }
+    Some(if open.allow_data_loss { Need::SmallerLoss } else { Need::BetterResult })
 }
 
 fn answer_of(view: &View<'_>, name: &MemberName) -> Option<ArchiveAnswer> {

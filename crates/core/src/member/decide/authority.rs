@@ -27,7 +27,7 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     let never = Renewal { action: None, wake_at: None };
     let Some(record) = view.own_lease() else { return never };
     let expired = expired(view);
-    // Outside maintenance mode, a lease whose deadline has passed is never valid again. Renewals would only delay the
+    // Outside maintenance mode, a lease whose deadline has passed is never valid again (rule S2). Renewals would only delay the
     // next leader.
     if record.evicted || view.lease.renewal_blocked || (expired && !record.paused) {
         return never;
@@ -36,6 +36,7 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     if record.renewals == 0 && (!promised(view) || view.local.guard_hangs) {
         return never;
     }
+    // Clients cannot write, and a standby can take over (rule W1).
     if health::stops_renewing(view, record) {
         return never;
     }
@@ -62,7 +63,7 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     // deadline.
     let may_pause = record.paused || !view.support.is_late;
     let paused = expired || (may_pause && maintenance::should_pause(view, record));
-    let support = support::terms(view, record).filter(|_| !paused);
+    let support = if paused { None } else { support::terms(view, record) };
     Renewal { action: Some(Action::Renew { epoch: record.epoch, paused, support }), wake_at: None }
 }
 
@@ -95,7 +96,7 @@ pub(super) fn promised(view: &View<'_>) -> bool {
     view.local.promise >= epoch && !receives
 }
 
-/// Kills PostgreSQL if it accepts writes without the lease, even while a job is running. The guard does so at the deadline;
+/// Kills PostgreSQL if it accepts writes without the lease (rule S1), even while a job is running. The guard does so at the deadline;
 /// this is a second safeguard.
 pub(super) fn kill_without_lease(view: &View<'_>) -> Option<Decision> {
     let own = view.own_lease().map(|record| record.epoch);

@@ -25,6 +25,7 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
             if *member == view.me && *incarnation == view.agent.incarnation {
                 return granted_to_me(view, *attempt);
             }
+            // Another agent has the attempt. Wait while it runs, unless this member's data has turned out to be the best.
             let alive = view.peers.get(member).is_some_and(|peer| {
                 peer.age < view.timings.status_valid && peer.incarnation == *incarnation
             });
@@ -46,8 +47,11 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
 /// is not Howdah's may run there.
 pub(super) fn await_other_servers(view: &View<'_>) -> Option<Decision> {
     let is_first_start = view.state.epoch() == Epoch(1) && !view.local.has_known_origin;
+    if !is_first_start {
+        return None;
+    }
     let is_unusable = |peer: &PeerView| peer.data == Some(PeerData::Unusable);
-    let mut members = view.state.members.keys().filter(|_| is_first_start);
+    let mut members = view.state.members.keys();
     let name = members.find(|name| view.recent_peer(name).is_some_and(is_unusable))?;
     Some(wait(view, Reason::BootstrapAwaitsReport(name.clone())))
 }
@@ -115,6 +119,7 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
         .iter()
         .max_by_key(|(name, data)| (data.end, data.was_writable, may_lead(name), Reverse(*name)));
     let Some((name, best)) = best else {
+        // No member has data, so one that may lead creates it.
         let is_elsewhere = |name| {
             view.state.site_of(name).is_some_and(|site| site != crate::cluster::sites::DEFAULT_SITE)
         };
@@ -124,6 +129,7 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
             .cloned()
             .ok_or(too_few);
     };
+    // The data must be of one cluster. Only the chosen member knows its whole history, so only it checks that it lacks nothing.
     let is_lacking = |other| **name == view.me && !contains(&view.local.data, other);
     if clusters.iter().any(|(_, existing)| {
         existing.system_identifier != best.system_identifier || is_lacking(existing)
@@ -237,9 +243,12 @@ fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
 
 /// Why this member's data may not become the first data now, although the attempt is its own.
 fn objection(view: &View<'_>) -> Option<Reason> {
+    if !safety_rules().inspected_after_grant {
+        return None;
+    }
     match confirmed_choice(view) {
-        _ if !safety_rules().inspected_after_grant => None,
-        Ok(member) => (member != view.me).then_some(Reason::BootstrapByOther(member)),
+        Ok(member) if member == view.me => None,
+        Ok(member) => Some(Reason::BootstrapByOther(member)),
         Err(reason) => Some(reason),
     }
 }

@@ -11,9 +11,9 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) fn add_if_due(view: &View<'_>, mut decision: Decision) -> Decision {
     let local = &view.local;
     let checkpoints = &view.local.checkpoints;
-    // It shortens the shutdown.
+    // A checkpoint before a restart shortens the shutdown.
     let precedes_restart = local.restart && checkpoints.rounds.is_empty();
-    // Rewinds and copies wait for the first one.
+    // Rewinds and copies wait for the first checkpoint of a new primary.
     let is_awaited =
         local.primary_prepared && !checkpoints.has_first || checkpoints.is_needed_for_quorum;
     let is_possible = matches!(local.pg, PgView::Running(_))
@@ -24,11 +24,11 @@ pub(super) fn add_if_due(view: &View<'_>, mut decision: Decision) -> Decision {
     if !is_possible || !(precedes_restart || is_awaited) {
         return decision;
     }
-    match checkpoints.failed_at.map(|at| at + RETRY_PAUSE).filter(|again| view.now < *again) {
-        Some(again) => decision.until(again),
-        None => {
-            decision.actions.push(Action::Checkpoint);
-            decision
-        }
+    if let Some(failed_at) = checkpoints.failed_at
+        && view.now < failed_at + RETRY_PAUSE
+    {
+        return decision.until(failed_at + RETRY_PAUSE);
     }
+    decision.actions.push(Action::Checkpoint);
+    decision
 }

@@ -23,43 +23,41 @@ use crate::safety_rules::safety_rules;
 const TOLERATED_PROMOTIONS: usize = 3;
 const MAX_DOUBLINGS: usize = 3;
 
+/// Proposes to close the election, unless something that could improve its result is still awaited.
 pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
-    let awaits = |(member, until): (&MemberName, BootInstant)| {
-        Decision::wait(Reason::ElectionAwaits(member.clone())).until(until)
-    };
-    if let Some(awaited) = awaited_briefly(view, open) {
-        return awaits(awaited);
+    if let Some(wait) = await_briefly(view, open) {
+        return wait;
     }
-    let partner = silent_partner(view).or_else(|| silent_site(view));
-    if let Some(partner) = partner.filter(|_| !is_requested(open)) {
+
+    // An operator may have recovered the cluster elsewhere, which these members would know.
+    if !is_requested(open)
+        && let Some(partner) = silent_partner(view).or_else(|| silent_site(view))
+    {
         let again = view.now + view.timings.window;
         return Decision::wait(Reason::AwaitsPartner(partner.clone())).until(again);
     }
+
+    // More WAL may arrive: with a further ballot, from another member, or from the archive.
     let count = count(view.state, open);
-    if let Some(awaited) = awaited_for_its_wal(view, open, &count) {
-        return awaits(awaited);
+    if let Some(wait) = await_more_wal(view, open, &count) {
+        return wait;
     }
-    let from_donor = fetch::decide(view, open, &count);
-    if let Some(decision) = from_donor.or_else(|| archive::decide(view, open, &count)) {
+    if let Some(decision) = fetch::decide(view, open, &count) {
         return decision;
     }
+    if let Some(decision) = archive::decide(view, open, &count) {
+        return decision;
+    }
+
     let winner = match &count.winner {
         Ok(winner) => winner.clone(),
         Err(why) => return Decision::wait(why_open(view, open, why)),
     };
-    // A member whose PostgreSQL failed while it last held the lease, or whose libraries differ, wins only if no
-    // other member can win within `ttl`. This time grows while promotions keep failing, because each runs `pre_promote`.
-    let opened = view.lease.election_seen;
-    let failed_promotions =
-        if open.preferred.is_some() { 0 } else { without_promotion(view).count() };
-    let doublings = failed_promotions.saturating_sub(TOLERATED_PROMOTIONS).min(MAX_DOUBLINGS);
-    let earliest_win = opened + view.timings.non_electable_delay * (1 << doublings);
-    let ballot = open.ballots.get(&winner);
-    let is_last_resort = ballot.is_some_and(crate::cluster::Ballot::is_last_resort);
-    if is_last_resort && view.now < earliest_win {
-        return awaits((&winner, earliest_win));
+    if let Some(wait) = delay_last_resort(view, open, &winner) {
+        return wait;
     }
-    let waited = view.now.since(opened).as_millis();
+
+    let waited = view.now.since(view.lease.election_seen).as_millis();
     let command = Command::from(CloseElection {
         epoch: open.epoch,
         waited_ms: u64::try_from(waited).unwrap_or(u64::MAX),
@@ -68,6 +66,24 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         at: WallTime::default(),
     });
     Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))
+}
+
+fn wait_for(member: &MemberName, until: BootInstant) -> Decision {
+    Decision::wait(Reason::ElectionAwaits(member.clone())).until(until)
+}
+
+/// A member that is unfit, or whose PostgreSQL failed while it last held the lease, wins only if no other member can win
+/// within `ttl`. This time grows while promotions keep failing, because each runs `pre_promote`.
+fn delay_last_resort(view: &View<'_>, open: &Election, winner: &MemberName) -> Option<Decision> {
+    if !open.ballots.get(winner)?.is_last_resort() {
+        return None;
+    }
+    let failed_promotions =
+        if open.preferred.is_some() { 0 } else { without_promotion(view).count() };
+    let doublings = failed_promotions.saturating_sub(TOLERATED_PROMOTIONS).min(MAX_DOUBLINGS);
+    let earliest_win =
+        view.lease.election_seen + view.timings.non_electable_delay * (1 << doublings);
+    (view.now < earliest_win).then(|| wait_for(winner, earliest_win))
 }
 
 /// The epochs since the last one whose leader was promoted, newest first.
@@ -100,8 +116,10 @@ fn partners<'a>(view: &View<'a>) -> impl Iterator<Item = &'a MemberName> + Clone
 /// member. It therefore needs a sign of life from one, or an operator's request (rule S12).
 fn silent_partner<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     let is_alone = view.state.membership.voters.len() == 1 && safety_rules().single_voter_waits;
-    let is_silent = partners(view).all(|name| view.recent_peer(name).is_none());
-    partners(view).next().filter(|_| is_alone && is_silent)
+    if !is_alone || partners(view).any(|name| view.recent_peer(name).is_some()) {
+        return None;
+    }
+    partners(view).next()
 }
 
 /// A site with the majority may have been down while an operator recovered the cluster at the other site (rule T5). An agent
@@ -117,8 +135,10 @@ fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     let mut elsewhere = partners(view).filter(|name| !state.are_at_same_site(name, voter));
     let has_caught_up = |name| view.peers.get(name).is_some_and(|peer| peer.facts.has_caught_up);
     let has_seen_cluster = view.local.has_caught_up || elsewhere.clone().any(has_caught_up);
-    let is_silent = |name: &&MemberName| !view.peers.contains_key(*name);
-    elsewhere.find(is_silent).filter(|_| !has_seen_cluster && safety_rules().restarted_site_waits)
+    if has_seen_cluster || !safety_rules().restarted_site_waits {
+        return None;
+    }
+    elsewhere.find(|name| !view.peers.contains_key(*name))
 }
 
 /// An operator is not advised to accept a loss while a member that may prevent it is about to vote.
@@ -181,10 +201,7 @@ fn has_left(view: &View<'_>, name: &MemberName) -> bool {
 /// The members that have reported recently and may have data are awaited for one window, except the former leader.
 /// Unless the ballots are conclusive, an agent that has started recently waits for all members, for up to `ttl`, because
 /// it may not have received their status yet.
-fn awaited_briefly<'a>(
-    view: &View<'a>,
-    open: &'a Election,
-) -> Option<(&'a MemberName, BootInstant)> {
+fn await_briefly(view: &View<'_>, open: &Election) -> Option<Decision> {
     let is_new = view.now.since(view.agent.started) < view.timings.new_agent;
     let waits_for_all = is_new && !is_conclusive(view, open);
     let may_vote = |name: &MemberName| match view.recent_peer(name) {
@@ -203,55 +220,74 @@ fn awaited_briefly<'a>(
     let is_long = waits_for_all || awaits_candidate;
     let until = view.lease.election_seen
         + if is_long { view.timings.long_window } else { view.timings.window };
-    awaited.first().filter(|_| view.now < until).map(|first| (*first, until))
+    if view.now >= until {
+        return None;
+    }
+    Some(wait_for(awaited.first()?, until))
 }
 
-/// A reachable member that may lead and has more WAL than the winner is awaited for as long as a leader may take to
-/// restart PostgreSQL. If its status does not show yet whether it has more, it is awaited until a status that is
-/// received after the first window does not show it either.
-fn awaited_for_its_wal<'a>(
-    view: &View<'a>,
-    open: &'a Election,
-    count: &Count,
-) -> Option<(&'a MemberName, BootInstant)> {
+/// Waits for a reachable member that may lead and has more WAL than the winner.
+fn await_more_wal(view: &View<'_>, open: &Election, count: &Count) -> Option<Decision> {
     if is_conclusive(view, open) || !safety_rules().best_data {
         return None;
     }
-    let state = view.state;
-    let window = view.timings.window;
     let best = count.verdicts.iter().find(|verdict| verdict.chosen)?.reach;
-    let patience = |peer: &PeerView, is_former: bool| {
-        let start_limit = Duration::from_millis(state.settings.primary_start_timeout_ms);
-        // It was promoted by hand, or has followed a server that was.
-        let is_elsewhere = peer.position.timeline >= state.timelines.next_free();
-        if is_elsewhere
-            && open.allow_data_loss
-            && !peer.stopping
-            && matches!(peer.data, Some(PeerData::Cluster(_)))
-        {
-            return Some(start_limit.max(window));
-        }
-        if peer.facts.candidacy? < open.epoch || peer.data.is_none() {
-            return Some(window + peer.age);
-        }
-        let has_more =
-            state.timelines.reach(peer.position, &[]).is_none_or(|position| Some(position) > best);
-        // Until its promise is proven, a standby can receive WAL that its status does not show.
-        let may_get_more =
-            (peer.running && peer.in_recovery && !is_former).then_some(view.timings.long_window);
-        has_more.then_some(start_limit.max(window)).max(may_get_more)
-    };
+
     // A candidate that has added fetched WAL replaces its ballot only when its server has started again.
     let has_outdated_ballot =
         |name: &&MemberName| view.recent_peer(name).is_some_and(|peer| peer.facts.replaces_ballot);
-    let outdated = state.members.keys().filter(has_outdated_ballot);
-    without_ballot(view, open).chain(outdated).find_map(|name| {
-        let is_deposed = open.reason == OpenReason::Operator && open.former.as_ref() == Some(name);
-        let peer = view.recent_peer(name).filter(|_| !is_deposed)?;
+    let outdated = view.state.members.keys().filter(has_outdated_ballot);
+
+    for name in without_ballot(view, open).chain(outdated) {
+        let Some(peer) = view.recent_peer(name) else { continue };
+        let is_former = open.former.as_ref() == Some(name);
+        let is_deposed = is_former && open.reason == OpenReason::Operator;
         let evidence = Evidence::Failover { status: Some(peer), written: None };
-        let until = view.lease.election_seen + patience(peer, open.former.as_ref() == Some(name))?;
-        let is_awaited = why_ineligible(state, name, &evidence).is_none() && view.now < until;
-        // The status can become outdated before the time limit.
-        is_awaited.then(|| (name, until.min(view.now + window)))
-    })
+        if is_deposed || why_ineligible(view.state, name, &evidence).is_some() {
+            continue;
+        }
+        let Some(patience) = patience(view, open, peer, is_former, best) else { continue };
+        let until = view.lease.election_seen + patience;
+        if view.now < until {
+            // The status can become outdated before the time limit.
+            return Some(wait_for(name, until.min(view.now + view.timings.window)));
+        }
+    }
+    None
+}
+
+/// For how long the election waits for the ballot of this member. `best` is the position of the present winner.
+fn patience(
+    view: &View<'_>,
+    open: &Election,
+    peer: &PeerView,
+    is_former: bool,
+    best: Option<crate::cluster::LogPosition>,
+) -> Option<Duration> {
+    let state = view.state;
+    let window = view.timings.window;
+    // A member with more WAL gets as long as a leader may take to restart PostgreSQL.
+    let time_to_start = Duration::from_millis(state.settings.primary_start_timeout_ms).max(window);
+
+    // The member was promoted by hand, or has followed a server that was. An operator who allows data loss may want its data.
+    let is_on_foreign_timeline = peer.position.timeline >= state.timelines.next_free();
+    let has_data = matches!(peer.data, Some(PeerData::Cluster(_)));
+    if is_on_foreign_timeline && open.allow_data_loss && has_data && !peer.stopping {
+        return Some(time_to_start);
+    }
+
+    // Its status does not show yet whether it has more. Wait until one that arrives after the first window does not either.
+    if peer.facts.candidacy? < open.epoch || peer.data.is_none() {
+        return Some(window + peer.age);
+    }
+
+    let mut patience = None;
+    if state.timelines.reach(peer.position, &[]).is_none_or(|reach| Some(reach) > best) {
+        patience = Some(time_to_start);
+    }
+    // Until its promise is proven, a standby can receive WAL that its status does not show.
+    if peer.running && peer.in_recovery && !is_former {
+        patience = patience.max(Some(view.timings.long_window));
+    }
+    patience
 }

@@ -110,48 +110,37 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     if !matches!(view.local.data, DataView::Cluster(_)) || cut_off::must_not_run(view) {
         return None;
     }
-    let former = open.former.as_ref() == Some(&view.me);
-    // A failed promotion counts until one has succeeded. Otherwise, two members would take turns, and a third never try.
-    let non_electable = view.local.gives_up.as_ref().is_some_and(|(epoch, why)| {
-        let is_recent = || closing::without_promotion(view).any(|earlier| earlier == *epoch);
-        former && epoch.next() == open.epoch
-            || *why == ReleaseReason::PromotionFailed && is_recent()
-    });
     let own_ballot = open.ballots.get(&view.me).filter(|ballot| {
         ballot.incarnation == view.agent.incarnation && ballot.data_id == view.local.data_id
     });
     let delayed_until = view.lease.election_seen + view.timings.window;
-    let mut cannot_start = false;
+    let lets_others_begin = open.former.as_ref() == Some(&view.me) && view.now < delayed_until;
+    let start = Decision::act(Action::StartIsolated, Reason::StartsToVote);
+    let mut ineligible = view.local.promoted_by_hand.map(Ineligible::UnknownTimeline);
+
     match &view.local.pg {
+        // The ballot states that this member cannot lead. The member still tries to start PostgreSQL, because it may be the
+        // only one left. Between two attempts, it can close the election, which another member may win.
         PgView::Stopped
             if view.failures(Job::Start) >= STARTS_BEFORE_INELIGIBLE || view.local.guard_hangs =>
         {
-            // The ballot states that this member cannot lead. The member still tries to start PostgreSQL, because it
-            // may be the only one left. Between two attempts, it can close the election, which another member may win.
-            cannot_start = true;
             if own_ballot.is_some_and(|ballot| ballot.ineligible.is_some()) {
-                return match view.recent_failure(Job::Start) {
-                    Some(_) => None,
-                    None => Some(Decision::act(Action::StartIsolated, Reason::StartsToVote)),
-                };
+                return view.recent_failure(Job::Start).is_none().then_some(start);
             }
+            ineligible = Some(Ineligible::CannotStart);
         }
-        // The former leader waits before it starts PostgreSQL: if the members share a machine, its replay would slow
-        // down the takeover by another member.
+        // The former leader waits before it starts PostgreSQL: if the members share a machine, its replay would slow down the
+        // takeover by another member.
         PgView::Stopped
-            if former
-                && view.now < delayed_until
-                && sync::has_election_quorum_without_me(view, |_| true) =>
+            if lets_others_begin && sync::has_election_quorum_without_me(view, |_| true) =>
         {
             return Some(Decision::wait(Reason::DelaysBallot).until(delayed_until));
         }
-        PgView::Stopped => {
-            let start = Decision::act(Action::StartIsolated, Reason::StartsToVote);
-            return Some(view.unless_failed(Job::Start, start));
-        }
+        PgView::Stopped => return Some(view.unless_failed(Job::Start, start)),
+        // A standby must first stop receiving WAL. Otherwise, it could acknowledge commits that its ballot does not state.
         PgView::Running(pg) if pg.in_recovery => {
-            let promised = view.local.promise_proven == Some(open.epoch) && !pg.has_upstream;
-            if !promised && safety_rules().promise {
+            let has_promised = view.local.promise_proven == Some(open.epoch) && !pg.has_upstream;
+            if !has_promised && safety_rules().promise {
                 let promise = Decision::act(
                     Action::Promise { epoch: open.epoch },
                     Reason::Promises(open.epoch),
@@ -161,18 +150,32 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
         }
         PgView::Running(_) | PgView::Starting | PgView::Hung => return None,
     }
-    // After a successful start, a ballot that states that PostgreSQL cannot be started is replaced.
-    let ineligible = cannot_start.then_some(Ineligible::CannotStart);
-    let ineligible = ineligible.or(view.local.promoted_by_hand.map(Ineligible::UnknownTimeline));
-    let current = own_ballot.filter(|ballot| !view.local.has_added_wal_since(ballot));
-    if current.is_some_and(|ballot| ballot.ineligible.is_some() == ineligible.is_some()) {
+
+    // A ballot is replaced only if the member has more WAL now, or if it has become able or unable to lead.
+    if let Some(ballot) = own_ballot
+        && !view.local.has_added_wal_since(ballot)
+        && ballot.ineligible.is_some() == ineligible.is_some()
+    {
         return None;
     }
-    if former && view.now < delayed_until && !all_voted(view, open) {
+    if lets_others_begin && !all_voted(view, open) {
         return Some(Decision::wait(Reason::DelaysBallot).until(delayed_until));
     }
-    let vote = Action::Vote { epoch: open.epoch, ineligible, non_electable };
-    Some(Decision::act(vote, Reason::Votes(open.epoch)))
+    let non_electable = has_failed_as_leader(view, open);
+    Some(Decision::act(
+        Action::Vote { epoch: open.epoch, ineligible, non_electable },
+        Reason::Votes(open.epoch),
+    ))
+}
+
+fn has_failed_as_leader(view: &View<'_>, open: &Election) -> bool {
+    let Some((epoch, why)) = &view.local.gives_up else { return false };
+    if open.former.as_ref() == Some(&view.me) && epoch.next() == open.epoch {
+        return true;
+    }
+    // A failed promotion counts until one has succeeded. Otherwise, two members would take turns, and a third never try.
+    *why == ReleaseReason::PromotionFailed
+        && closing::without_promotion(view).any(|failed| failed == *epoch)
 }
 
 /// Whether all other members have voted. The former leader then need not wait any longer.

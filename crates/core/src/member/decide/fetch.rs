@@ -54,7 +54,7 @@ pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<
         }
         None => return None,
     };
-    // A status can become outdated.
+    // The status of another member can become outdated without an event, so decide again soon.
     Some(decision.until(view.now + view.timings.probe_every))
 }
 

@@ -73,8 +73,11 @@ pub(super) fn clone(view: &View<'_>, why: impl FnOnce(MemberName) -> Reason) -> 
 /// The decision to wait, if the last copies have not helped.
 pub(super) fn after_useless_copies(view: &View<'_>) -> Option<Decision> {
     let copies = &view.local.useless_copies;
-    let again = *copies.last().filter(|_| copies.len() >= USELESS_COPIES_MAX)? + COPY_PAUSE;
-    (view.now < again).then(|| Decision::wait(Reason::CopiesDoNotHelp(copies.len())).until(again))
+    let again = *copies.last()? + COPY_PAUSE;
+    if copies.len() < USELESS_COPIES_MAX || view.now >= again {
+        return None;
+    }
+    Some(Decision::wait(Reason::CopiesDoNotHelp(copies.len())).until(again))
 }
 
 fn clone_because(view: &View<'_>, cause: CloneCause) -> Decision {
@@ -146,8 +149,10 @@ fn await_barrier(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
     let until = view.local.pg_since + view.timings.window;
     let is_ready = view.recent_peer(&record.holder)?.checkpointed;
     let is_synchronous = view.state.sync.record().is_some();
-    (was_leader && is_synchronous && !is_needed(view, record) && !is_ready && view.now < until)
-        .then(|| Decision::wait(Reason::AwaitsPromotion(record.holder.clone())).until(until))
+    if !was_leader || !is_synchronous || is_needed(view, record) || is_ready || view.now >= until {
+        return None;
+    }
+    Some(Decision::wait(Reason::AwaitsPromotion(record.holder.clone())).until(until))
 }
 
 fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Position) -> Decision {
@@ -166,8 +171,8 @@ fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Posi
     view.unless_failed(Job::Rewind, copy_if_locked_out(view, record).unwrap_or(rewind))
 }
 
-/// Clients whose commits wait for a standby keep their connections, so the member would wait for one for ever. A copy
-/// uses a WAL sender instead, which `max_connections` does not limit.
+/// A rewind needs an ordinary connection to the leader, but all are in use by clients whose commits wait for a standby. None
+/// would ever become free. A copy uses a WAL sender instead, which `max_connections` does not limit.
 fn copy_if_locked_out(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
     let has_waited = primary_status(view, record)?.commits_waited >= view.timings.full_leader;
     let can_help = view.state.members.get(&view.me).is_some_and(|me| !me.tags.nosync)
@@ -249,8 +254,8 @@ fn following(
     // A standby that has just started reports a lower position than the end of the WAL on its disk.
     let end = data.disk_end.map_or(pg.received, |end| end.lsn.max(pg.received));
     let source = primary_status(view, record);
-    let oldest = source.and_then(|peer| peer.oldest_wal).filter(|_| pg.source == WalSource::Leader);
-    if oldest.is_some_and(|oldest| oldest > end) {
+    if pg.source == WalSource::Leader && source.is_some_and(|leader| leader.oldest_wal > Some(end))
+    {
         return clone_because(view, CloneCause::WalRemoved { from: end });
     }
     // Shortly after a change of leader, PostgreSQL can report errors that pass.

@@ -6,7 +6,7 @@ use super::{holder, sync};
 use crate::cluster::LeaderRecord;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;
-use crate::ids::{BootInstant, MemberName};
+use crate::ids::BootInstant;
 use crate::level::V0_6_0;
 use crate::member::action::{Action, Decision};
 use crate::member::health::{Failing, Symptom};
@@ -85,19 +85,24 @@ fn stop(view: &View<'_>, record: &LeaderRecord, reason: ReleaseReason) -> Option
     })
 }
 
-/// Rule W5. A leader waits at least as long as it would for a failover.
+/// Restarts a server that refuses all sessions (rule W5). A leader waits at least as long as it would for a failover.
 fn restart(view: &View<'_>, failovers_in_vain: u32) -> Option<Decision> {
     let failing = view.local.failing.as_ref()?;
+    let is_busy = view.local.job.is_some() || view.agent.stopping != Stopping::No;
+    if failing.symptom != Symptom::NeedsRestart || is_busy {
+        return None;
+    }
+    // A restart after which the checks have soon failed again has not helped, so the next one waits longer.
     let in_vain = match view.local.restarted {
         Some(earlier) if began_soon(view, failing, view.local.checked_since) => {
             earlier.saturating_add(1)
         }
         _ => 0,
     };
-    let is_free = view.local.job.is_none() && view.agent.stopping == Stopping::No;
-    let is_due = failing.lasted >= limit(view, in_vain.max(failovers_in_vain));
-    (failing.symptom == Symptom::NeedsRestart && is_due && is_free)
-        .then(|| Decision::act(Action::Stop, Reason::RestartsForSessions { in_vain }))
+    if failing.lasted < limit(view, in_vain.max(failovers_in_vain)) {
+        return None;
+    }
+    Some(Decision::act(Action::Stop, Reason::RestartsForSessions { in_vain }))
 }
 
 /// For how long the checks must have failed, after this number of attempts that have not helped.
@@ -126,16 +131,16 @@ fn failovers_in_vain(view: &View<'_>, record: &LeaderRecord, failing: &Failing) 
 /// that the settings forbid. A synchronous standby that cannot lead still votes, and passes its WAL on.
 fn has_successor(view: &View<'_>, record: &LeaderRecord) -> bool {
     let state = view.state;
-    let (can_close, written) = match state.may_be_synchronous() {
-        true => (sync::has_election_quorum_without_me(view, |_| true), None),
-        false => (true, Some(record.wal_lsn)),
-    };
-    let is_fit = |name: &MemberName| {
+    if state.feature_level < V0_6_0 || state.pause_wanted {
+        return false;
+    }
+    if state.may_be_synchronous() && !sync::has_election_quorum_without_me(view, |_| true) {
+        return false;
+    }
+    // Only asynchronous replication limits the lag.
+    let written = if state.may_be_synchronous() { None } else { Some(record.wal_lsn) };
+    state.members.keys().any(|name| {
         view.recent_peer(name).is_some_and(|peer| peer.facts.would_serve)
             && holder::can_replace(view, name, written)
-    };
-    state.feature_level >= V0_6_0
-        && !state.pause_wanted
-        && can_close
-        && state.members.keys().any(is_fit)
+    })
 }

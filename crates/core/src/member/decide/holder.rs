@@ -154,13 +154,18 @@ fn why_not_restarted(
         return Some(ReleaseReason::CrashedWithFailoverQuorum);
     }
     let limit = Duration::from_millis(view.state.settings.primary_start_timeout_ms);
-    let late = tried >= limit && failures > 0;
-    // A limit of 0 means that another member takes over without an attempt to restart PostgreSQL.
+    if failures > 0 && tried >= limit {
+        return Some(ReleaseReason::CannotRestart);
+    }
+
+    // Before the limit, the leader gives up only if another member can take over. With a limit of 0, it does not try first.
     let restarts = if limit.is_zero() { 0 } else { RESTARTS_WITH_CANDIDATE };
-    let reason = if failures > 0 { ReleaseReason::CannotRestart } else { ReleaseReason::Crashed };
     let has_successor = failures >= restarts && may_be_replaced(view, record)
         || failures >= RESTARTS_BEFORE_FETCH && may_be_replaced_after_fetch(view);
-    (late || has_successor).then_some(reason)
+    if !has_successor {
+        return None;
+    }
+    Some(if failures > 0 { ReleaseReason::CannotRestart } else { ReleaseReason::Crashed })
 }
 
 /// Whether a standby that is too far behind could lead with this member's WAL.
@@ -221,6 +226,7 @@ fn step_down(
 }
 
 fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
+    // The log has granted another number, so this timeline could be confused with that of another member.
     if pg.timeline != record.reserved {
         let started = pg.timeline;
         let reserved = record.reserved;
@@ -254,10 +260,10 @@ fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
         !decision.actions.is_empty() || matches!(decision.reason, Reason::Retrying { .. })
     });
     if !view.local.primary_prepared && !is_urgent {
-        return adjustment
-            .and_then(|decision| decision.wake_at)
-            .into_iter()
-            .fold(prepare(view, record), Decision::until);
+        return match adjustment.and_then(|decision| decision.wake_at) {
+            Some(wake_at) => prepare(view, record).until(wake_at),
+            None => prepare(view, record),
+        };
     }
     let next = leave(view, record, pg).or(adjustment);
     next.unwrap_or_else(|| Decision::wait(Reason::Leads(record.epoch)))

@@ -138,9 +138,11 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
             let to = pending
                 .filter(|to| why_not_ready(view, record, to).is_none())
                 .or_else(|| best_candidate(view, record, pg));
-            match to.filter(|_| !failed && !is_restoring) {
-                Some(to) => switchover::begin(view, record, pg, to, why_fenced(view)),
-                None => Decision::act(Action::Stop, why_fenced(view)),
+            match to {
+                Some(to) if !failed && !is_restoring => {
+                    switchover::begin(view, record, pg, to, why_fenced(view))
+                }
+                _ => Decision::act(Action::Stop, why_fenced(view)),
             }
         }
         (PgView::Running(_) | PgView::Starting, _) => Decision::act(Action::Stop, why_fenced(view)),

@@ -90,12 +90,16 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
         return decision;
     }
     if view.agent.stopping != Stopping::No {
-        // An attempt to upgrade would prevent the switchover.
+        // An attempt to upgrade would prevent the switchover, so the leader first cancels it.
         let serves = matches!(view.local.pg, PgView::Running(_));
         let in_time = view.now < view.agent.stopping_since + view.timings.window;
-        return upgrade::as_leader(view)
-            .filter(|_| serves && in_time)
-            .unwrap_or_else(|| shutdown::decide(view));
+        if serves
+            && in_time
+            && let Some(cancellation) = upgrade::as_leader(view)
+        {
+            return cancellation;
+        }
+        return shutdown::decide(view);
     }
     if view.local.data == DataView::InUse {
         return Decision::wait(Reason::AwaitsOtherServer).until(view.now + IN_USE_PAUSE);
@@ -202,9 +206,10 @@ fn unusable_data(view: &View<'_>) -> Option<Decision> {
         }
         None if matches!(view.local.pg, PgView::Running(_)) => Decision::act(Action::Stop, reason),
         None if view.local.reinit && matches!(reason, Reason::UnusableData(_)) => {
-            match view.state.is_standby_cluster() {
-                true => standby_cluster::copy(view, None),
-                false => follower::clone(view, Reason::ClonesOnRequest),
+            if view.state.is_standby_cluster() {
+                standby_cluster::copy(view, None)
+            } else {
+                follower::clone(view, Reason::ClonesOnRequest)
             }
         }
         None => Decision::wait(reason),

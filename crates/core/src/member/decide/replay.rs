@@ -34,28 +34,33 @@ pub(super) fn kill_for_stuck_query(view: &View<'_>) -> Option<Decision> {
 /// Whether writes wait for the replay of this standby.
 fn writes_wait(view: &View<'_>, pg: &RunningPg) -> bool {
     let state = view.state;
+    // This member has won, and its promotion waits for the replay.
     if view.own_lease().is_some() {
         return true;
     }
     if !state.may_be_synchronous() || !sync::may_be_synchronous(view, &view.me) {
         return false;
     }
-    let count = state.settings.sync_policy().count;
+    let needed = state.settings.sync_policy().count;
+
+    // One of the other standbys becomes the leader. This member is needed unless enough of them remain.
     if let Some(open) = &state.election {
-        // One of the others becomes the leader.
-        return prompt_standbys(view, open.former.as_ref()).count() <= count;
+        return prompt_standbys(view, open.former.as_ref()).count() <= needed;
     }
+
+    // While this standby streams, it flushes WAL without replaying it. Only `remote_apply` waits for more.
     let Some(record) = state.held() else { return false };
     if pg.streaming && pg.following.as_ref().is_some_and(|(_, epoch)| *epoch == record.epoch) {
         return pg.has_remote_apply && must_apply(view);
     }
-    let leader = view.recent_peer(&record.holder);
-    let has_stopped = leader.is_some_and(|peer| {
-        peer.in_recovery || !peer.admits_clients || !peer.commits_waited.is_zero()
+
+    // This standby connects only after its replay, and the leader may be waiting for that.
+    let leader_waits = view.recent_peer(&record.holder).is_some_and(|leader| {
+        leader.in_recovery || !leader.admits_clients || !leader.commits_waited.is_zero()
     });
     let others = prompt_standbys(view, Some(&record.holder)).count()
         + usize::from(returning_leader(view).is_some());
-    has_stopped && (others < count || view.now.since(view.local.pg_since) >= view.timings.window)
+    leader_waits && (others < needed || view.now.since(view.local.pg_since) >= view.timings.window)
 }
 
 /// Whether too few other synchronous standbys can apply a commit.
@@ -75,8 +80,11 @@ pub(super) fn prompt_standbys<'v>(
     except: Option<&'v MemberName>,
 ) -> impl Iterator<Item = &'v MemberName> {
     view.state.members.keys().filter(move |name| {
-        let status = view.recent_peer(name).filter(|_| **name != view.me && Some(*name) != except);
-        status.is_some_and(|peer| peer.eligible && peer.in_recovery && !peer.has_backlog())
+        if **name == view.me || Some(*name) == except {
+            return false;
+        }
+        view.recent_peer(name)
+            .is_some_and(|peer| peer.eligible && peer.in_recovery && !peer.has_backlog())
             && sync::may_be_synchronous(view, name)
     })
 }

@@ -37,7 +37,8 @@ fn another_is_first(view: &View<'_>) -> bool {
     })
 }
 
-/// A server whose limits are too low can neither replay more WAL nor be promoted. It waits only while it is of use.
+/// A server whose limits are too low can neither replay more WAL nor be promoted. It waits for its turn only while it
+/// still receives the WAL of a leader that has clients.
 pub(super) fn for_limits(view: &View<'_>) -> Option<Decision> {
     let PgView::Running(pg) = &view.local.pg else { return None };
     if pg.replay != Replay::NeedsRestart || view.state.paused() {
@@ -48,6 +49,8 @@ pub(super) fn for_limits(view: &View<'_>) -> Option<Decision> {
     let can_wait = pg.streaming
         && leader.is_some_and(|peer| peer.admits_clients)
         && view.local.restart_due.is_some_and(|at| view.now < at + patience);
-    (!can_wait || is_my_turn(view))
-        .then(|| Decision::act(Action::Stop, Reason::RestartsWithHigherLimits))
+    if can_wait && !is_my_turn(view) {
+        return None;
+    }
+    Some(Decision::act(Action::Stop, Reason::RestartsWithHigherLimits))
 }

@@ -5,7 +5,7 @@ use crate::cluster::LeaderRecord;
 use crate::cluster::command::{Command, Release};
 use crate::cluster::election::eligibility::is_nearly_ready;
 use crate::cluster::history::event::ReleaseReason;
-use crate::ids::WallTime;
+use crate::ids::{MemberName, WallTime};
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;
 use crate::member::view::{PgView, RunningPg, Stopping, View};
@@ -69,22 +69,25 @@ fn end(view: &View<'_>) -> Decision {
 /// Switches over to the member that an operator has chosen, or to the best candidate. A failed switchover is
 /// not repeated.
 fn switch_over(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
+    let begin = |to: MemberName| {
+        switchover::begin(view, record, pg, to.clone(), Reason::StopsWithSwitchover(to))
+    };
     let failed = switchover::why_failed(view);
-    let pending = switchover::pending(view, record);
-    if let Some(why) = pending
-        .and_then(|to| failed.clone().or_else(|| switchover::why_not_ready(view, record, to)))
-    {
-        return switchover::cancel(record.epoch, why);
+    if let Some(to) = switchover::pending(view, record) {
+        return match failed.or_else(|| switchover::why_not_ready(view, record, to)) {
+            Some(why) => switchover::cancel(record.epoch, why),
+            None => begin(to.clone()),
+        };
     }
-    let best = || switchover::best_candidate(view, record, pg).filter(|_| failed.is_none());
-    match pending.cloned().or_else(best) {
-        Some(to) => {
-            switchover::begin(view, record, pg, to.clone(), Reason::StopsWithSwitchover(to))
+    if failed.is_none() {
+        if let Some(to) = switchover::best_candidate(view, record, pg) {
+            return begin(to);
         }
-        None => await_candidate(view, record, pg)
-            .filter(|_| failed.is_none())
-            .unwrap_or_else(|| Decision::act(Action::Stop, Reason::StopsPostgres)),
+        if let Some(wait) = await_candidate(view, record, pg) {
+            return wait;
+        }
     }
+    Decision::act(Action::Stop, Reason::StopsPostgres)
 }
 
 /// If one machine is restarted after the other, the standbys may not stream yet. The leader then serves a little longer.

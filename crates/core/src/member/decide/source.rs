@@ -20,25 +20,30 @@ pub(super) fn preferred(view: &View<'_>, member: &MemberName) -> WalSource {
 
 /// Where this member gets its WAL now.
 pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
-    let wanted = preferred(view, &view.me);
     // Commits would wait for a synchronous standby that leaves. The leader replaces it first.
     let mut voters = view.state.sync.record().into_iter().flat_map(|sync| &sync.elections.voters);
-    let is_needed = voters.any(|voter| voter.member == view.me);
-    let is_stuck = pg.source == wanted
-        && pg.following.is_some()
-        && !pg.streaming
-        && view.now >= view.local.pg_since + UPSTREAM_PATIENCE;
-    // If the leader sends nothing either, the data may be at fault, and finding that out takes longer.
-    let awaits_leader = pg.source == WalSource::Leader && pg.following.is_some() && !pg.streaming;
-    let has_failed = view
-        .local
-        .upstream_failed
-        .is_some_and(|at| view.now < at + UPSTREAM_PAUSE || awaits_leader);
-    match wanted {
-        _ if is_needed => WalSource::Leader,
-        WalSource::Standby(_) if is_stuck || has_failed => WalSource::Leader,
-        wanted => wanted,
+    if voters.any(|voter| voter.member == view.me) {
+        return WalSource::Leader;
     }
+    let wanted = preferred(view, &view.me);
+    if !matches!(wanted, WalSource::Standby(_)) {
+        return wanted;
+    }
+
+    // The upstream standby sends nothing.
+    let awaits_wal = pg.following.is_some() && !pg.streaming;
+    if pg.source == wanted && awaits_wal && view.now >= view.local.pg_since + UPSTREAM_PATIENCE {
+        return WalSource::Leader;
+    }
+
+    // The member has fallen back to the leader. If no WAL arrives from there either, stay beyond the pause: its own data may
+    // be at fault, and that check needs time.
+    if let Some(failed_at) = view.local.upstream_failed
+        && (view.now < failed_at + UPSTREAM_PAUSE || pg.source == WalSource::Leader && awaits_wal)
+    {
+        return WalSource::Leader;
+    }
+    wanted
 }
 
 /// The standbys that can spare the leader a copy: those with the tag and, to spare the link between two sites, those at this
@@ -69,11 +74,18 @@ pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, B
         }
         None => true,
     };
-    let expected = copy_sources(view).find(is_expected).filter(|_| view.now < until);
+    if view.now < until
+        && let Some(name) = copy_sources(view).find(is_expected)
+    {
+        return Some((name, until));
+    }
+    if !lacks_source {
+        return None;
+    }
     let gets_data =
         |name: &&MemberName| view.recent_peer(name).is_some_and(|peer| peer.facts.gets_data);
-    let relay = || cascade::relays(view.state, &view.me).find(gets_data).filter(|_| lacks_source);
-    expected.map(|name| (name, until)).or_else(|| Some((relay()?, view.now + view.timings.window)))
+    let relay = cascade::relays(view.state, &view.me).find(gets_data)?;
+    Some((relay, view.now + view.timings.window))
 }
 
 /// A standby is not used after a copy has failed or has not helped, nor for an operator who distrusts the data, unless the

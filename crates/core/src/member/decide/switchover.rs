@@ -104,7 +104,10 @@ fn advance(
     };
     // Clients still write, so a synchronous standby that fails must be replaced.
     let may_adjust = pg.admits_clients && view.authorised(record);
-    match may_adjust.then(|| sync::adjust(view, record, pg)).flatten() {
+    if !may_adjust {
+        return preparation;
+    }
+    match sync::adjust(view, record, pg) {
         Some(urgent) if !urgent.actions.is_empty() => urgent,
         Some(Decision { wake_at: Some(at), .. }) => preparation.until(at),
         _ => preparation,
@@ -115,20 +118,20 @@ fn must_stop(view: &View<'_>) -> bool {
     view.agent.stopping != Stopping::No || view.state.fenced.contains(&view.me)
 }
 
+/// Checkpoints are repeated while they become clearly shorter, because clients wait for the last one, at the shutdown.
 fn next(view: &View<'_>, to: &MemberName) -> Next {
     let checkpoints = &view.local.checkpoints;
-    let rounds = &checkpoints.rounds;
-    let (Some(last), None) = (rounds.last(), checkpoints.running) else {
-        return if checkpoints.running.is_some() { Next::Wait(None) } else { Next::Checkpoint };
-    };
+    if checkpoints.running.is_some() {
+        return Next::Wait(None);
+    }
+    let Some(last) = checkpoints.rounds.last() else { return Next::Checkpoint };
     let Some(took) = last.took else { return await_replay(view, last, to) };
-    let previous = rounds.iter().rev().nth(1).and_then(|round| round.took);
+    let previous = checkpoints.rounds.iter().rev().nth(1).and_then(|round| round.took);
     let is_shorter = previous.is_none_or(|previous| took <= previous / 4 * 3);
     if is_shorter && took > SHORT_ROUND && !must_stop(view) {
-        Next::Checkpoint
-    } else {
-        Next::HandOver
+        return Next::Checkpoint;
     }
+    Next::HandOver
 }
 
 /// The candidate is awaited while it makes progress. A leader that must stop waits for a limited time, and then only needs a
@@ -188,7 +191,7 @@ pub(super) fn best_candidate(
         let is_ready = *name != view.me
             && view.state.is_at_leaders_site(name)
             && why_not_ready(view, record, name).is_none();
-        view.recent_peer(name).filter(|_| is_ready).cloned()
+        if is_ready { view.recent_peer(name).cloned() } else { None }
     };
     preferred_candidate(view.state, pg.received, ready).cloned()
 }

@@ -23,7 +23,8 @@ use crate::member::reason::Reason;
 use crate::member::view::{PgView, RunningPg, View};
 use crate::safety_rules::safety_rules;
 
-/// The next step before clients are admitted; `None` if they may be admitted now.
+/// The next step before clients are admitted; `None` if they may be admitted now. A client must not see a commit that
+/// another failover could lose (rule S9).
 pub(super) fn before_clients(
     view: &View<'_>,
     record: &LeaderRecord,
@@ -38,6 +39,7 @@ pub(super) fn before_clients(
             (pg.sync.commits.as_ref() != Some(&alone))
                 .then(|| set_while_asynchronous(view, record, pg, alone))
         }
+        // The server was restarted in its epoch. The standbys must have all that it has recovered.
         SyncState::Sync(sync) if sync.epoch == record.epoch => {
             let sufficient = pg.sync.commits.as_ref().is_some_and(|commits| {
                 let flushed = is_flushed(pg, commits) || !safety_rules().barrier;
@@ -50,6 +52,7 @@ pub(super) fn before_clients(
             let waits = || Decision::wait(Reason::AwaitsFlush(commits.clone()));
             Some(next_step(view, record, pg, sync).unwrap_or_else(waits))
         }
+        // The server was promoted, and the log still has the quorum of an earlier leader.
         SyncState::Sync(sync) => {
             let decision = pass_barrier(view, record, pg, sync);
             // Without the rule `barrier_applied`, a proposal is treated as applied.
@@ -212,13 +215,16 @@ fn pass_barrier(
     // standbys connect. The log rejects one with a member that was removed meanwhile.
     let present = pg.sync.commits.as_ref().filter(|commits| commits.is_meaningful());
     let sufficient = present.filter(|commits| {
-        let connected = commits.standbys.iter().filter(|one| pg.standbys.contains_key(*one));
-        let is_member = |one: &Standby| view.state.members.contains_key(&one.member);
+        let connected =
+            commits.standbys.iter().filter(|standby| pg.standbys.contains_key(*standby));
+        let is_member = |standby: &Standby| view.state.members.contains_key(&standby.member);
         connected.count() >= commits.acks && commits.standbys.iter().all(is_member)
     });
     let wanted = match sufficient {
         Some(commits) => Some(commits.clone()),
-        None => wanted(view, pg).or_else(|| expected(view, pg).filter(|_| present.is_none())),
+        None if present.is_some() => wanted(view, pg),
+        // The first quorum can name standbys that are still connecting.
+        None => wanted(view, pg).or_else(|| expected(view, pg)),
     };
     let Some(wanted) = wanted else { return no_standby_available(view, record, pg) };
     if pg.sync.commits.as_ref() != Some(&wanted) {
@@ -261,12 +267,12 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
             return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);
         }
     }
+    // This leader is at the target of a move, and has no standby. It gives up, so that the old site can take over again (rule T4).
+    // A leader at the old site waits instead: its standbys may need it for a rewind.
     if strict
         && view.state.moves_to_other_site()
         && view.state.site_of(&view.me) != view.state.active_site()
     {
-        // The site from which the cluster comes can take over again (rule T4). A leader there keeps the lease, because its standbys
-        // may need it for a rewind.
         let end = since + view.timings.standbys_cannot_connect;
         if view.now >= end {
             return holder::give_up(view, record, ReleaseReason::StandbysCannotConnect);
@@ -358,7 +364,8 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
     let connecting_since = view.local.pg_since.max(pg.sync.changed);
     let may_connect = view.now.since(connecting_since) < view.timings.standbys_reconnect;
     let fewer = present.standbys.is_superset(&chosen.standbys) && present != chosen;
-    let connected = candidates.iter().filter(|one| present.standbys.contains(&one.standby)).count();
+    let connected =
+        candidates.iter().filter(|candidate| present.standbys.contains(&candidate.standby)).count();
     let keep = may_connect && fewer && present.is_meaningful() && connected >= present.acks;
     let is_current = chosen.acks <= present.acks && is_permitted(view, &present);
     Some(if keep && is_current { present } else { chosen })
@@ -388,7 +395,7 @@ pub(super) fn may_be_synchronous(view: &View<'_>, name: &MemberName) -> bool {
 fn expected(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
     let are_too_few =
         replay::prompt_standbys(view, None).count() < view.state.settings.sync_policy().count;
-    let returning = replay::returning_leader(view).filter(|_| are_too_few);
+    let returning = if are_too_few { replay::returning_leader(view) } else { None };
     let candidates: Vec<Candidate> = view
         .state
         .members
@@ -418,8 +425,9 @@ fn choose_preferring_direct(
     present: &CommitQuorum,
 ) -> Option<CommitQuorum> {
     let policy = view.state.settings.sync_policy();
-    let stays =
-        |one: &&Candidate| source::preferred(view, &one.standby.member) == WalSource::Leader;
+    let stays = |candidate: &&Candidate| {
+        source::preferred(view, &candidate.standby.member) == WalSource::Leader
+    };
     let direct: Vec<Candidate> = candidates.iter().filter(stays).cloned().collect();
     choose(&policy, &direct, pg.received, present)
         .or_else(|| choose(&policy, candidates, pg.received, present))
@@ -445,7 +453,13 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
 
 /// The current commit quorum. For a server that has just started, it is derived from the log.
 fn current_quorum(view: &View<'_>, pg: &RunningPg) -> CommitQuorum {
-    let set = pg.sync.commits.clone().filter(CommitQuorum::is_meaningful);
-    let recorded = view.state.sync.record().filter(|_| !view.state.barrier_pending());
-    set.or_else(|| recorded.map(|sync| sync.elections.commit_quorum())).unwrap_or_default()
+    if let Some(commits) = &pg.sync.commits
+        && commits.is_meaningful()
+    {
+        return commits.clone();
+    }
+    match view.state.sync.record() {
+        Some(sync) if !view.state.barrier_pending() => sync.elections.commit_quorum(),
+        _ => CommitQuorum::default(),
+    }
 }

@@ -46,8 +46,10 @@ pub(super) fn deadline(view: &View<'_>, attempt: &Attempt) -> Option<BootInstant
 /// The preparation is not a job, because clients still write, and a synchronous standby may have to be replaced.
 pub(super) fn must_prepare(view: &View<'_>) -> Option<Action> {
     // The lease leaves maintenance mode only with its next renewal.
-    let leads = view.own_lease().is_some_and(|record| !record.paused);
-    let attempt = view.state.upgrades.attempt.as_ref().filter(|_| leads)?;
+    if view.own_lease()?.paused {
+        return None;
+    }
+    let attempt = view.state.upgrades.attempt.as_ref()?;
     let is_due = !view.local.upgrade.is_prepared
         && view.local.upgrade.failure.is_none()
         && attempt.bundle.is_none();
@@ -61,7 +63,8 @@ fn serves(view: &View<'_>) -> bool {
 /// While the attempt is in the log, the leader does not start PostgreSQL: a late proposal could complete the upgrade
 /// without the commits since then (rule U2). `None` lets it serve as usual.
 pub(super) fn as_leader(view: &View<'_>) -> Option<Decision> {
-    let attempt = view.state.upgrades.attempt.as_ref().filter(|_| view.own_lease().is_some())?;
+    view.own_lease()?;
+    let attempt = view.state.upgrades.attempt.as_ref()?;
     let id = attempt.id;
     let work = &view.local.upgrade;
     if let Some(cause) = why_cancelled(view, attempt) {
@@ -76,8 +79,13 @@ pub(super) fn as_leader(view: &View<'_>) -> Option<Decision> {
         (None, None) if work.is_prepared => act(view, id, UpgradeAction::Convert, Job::Convert),
         (None, None) => return None,
     };
-    let may_serve = decision.actions.is_empty() && !safety_rules().upgrade_stops_leader;
-    (!may_serve).then(|| deadline(view, attempt).into_iter().fold(decision, Decision::until))
+    if decision.actions.is_empty() && !safety_rules().upgrade_stops_leader {
+        return None;
+    }
+    Some(match deadline(view, attempt) {
+        Some(deadline) => decision.until(deadline),
+        None => decision,
+    })
 }
 
 fn why_cancelled(view: &View<'_>, attempt: &Attempt) -> Option<UpgradeFailure> {
@@ -189,7 +197,8 @@ fn obstacle(view: &View<'_>, bundle: &Bundle) -> Option<Diagnostic> {
 /// can cancel it if the keeper is silent.
 pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
     let upgrades = &view.state.upgrades;
-    let (last, keeper) = upgrades.way_back().filter(|_| upgrades.undoing.is_some())?;
+    upgrades.undoing.as_ref()?;
+    let (last, keeper) = upgrades.way_back()?;
     let id = upgrades.begun;
     let work = &view.local.upgrade;
     let limit = work.since.max(view.lease.record_seen) + view.timings.keeper_silence;
@@ -202,18 +211,21 @@ pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
     }
     let is_in_use = matches!(&view.local.data, DataView::Cluster(data)
         if data.system_identifier == last.previous.system_identifier);
-    Some(if let Some(cause) = &work.failure {
-        cancel(id, UpgradeFailure::Failed(cause.clone()))
-    } else if !matches!(view.local.data, DataView::Cluster(_)) {
-        cancel(id, UpgradeFailure::NotReady(vec![keeper.clone()]))
-    } else if !work.has_old_data || is_in_use && view.failures(Job::FindOld) > 0 {
-        act(view, id, UpgradeAction::FindOld { is_in_use }, Job::FindOld)
-    } else if view.state.held().is_some() && safety_rules().undo_after_release {
-        usual
-    } else {
-        let change = UpgradeChange::CompleteUndo(view.agent.incarnation);
-        propose(id, change, Reason::CompletesUpgrade(last.plan.from))
-    })
+    if let Some(cause) = &work.failure {
+        return Some(cancel(id, UpgradeFailure::Failed(cause.clone())));
+    }
+    if !matches!(view.local.data, DataView::Cluster(_)) {
+        return Some(cancel(id, UpgradeFailure::NotReady(vec![keeper.clone()])));
+    }
+    if !work.has_old_data || is_in_use && view.failures(Job::FindOld) > 0 {
+        return Some(act(view, id, UpgradeAction::FindOld { is_in_use }, Job::FindOld));
+    }
+    // The new version could still accept writes (rule U5).
+    if view.state.held().is_some() && safety_rules().undo_after_release {
+        return Some(usual);
+    }
+    let change = UpgradeChange::CompleteUndo(view.agent.incarnation);
+    Some(propose(id, change, Reason::CompletesUpgrade(last.plan.from)))
 }
 
 /// The data, if it is the cluster's data in another version. After a restart, the applied state can be older than the
@@ -242,19 +254,29 @@ pub(super) fn replace_data(view: &View<'_>) -> Option<Decision> {
     if view.local.pg != PgView::Stopped {
         return Some(Decision::act(Action::Stop, Reason::StopsPostgres));
     }
-    let own = view.state.upgrades.last.as_ref().and_then(|last| use_own_data(view, last, data));
+    let with_own_data = match &view.state.upgrades.last {
+        Some(last) if !view.state.awaits_other_data() => use_own_data(view, last, data),
+        _ => None,
+    };
     let fails = view.failures(Job::Swap) >= SWAP_ATTEMPTS
         || view.failures(Job::AddFiles) >= KEEPER_ATTEMPTS;
-    Some(match (own.filter(|_| !view.state.awaits_other_data()), view.own_lease()) {
-        (Some(own), Some(_)) if !fails => own,
-        (_, Some(record)) => give_up(view, record),
-        (Some(own), None) if !(fails || view.local.reinit) || !may_copy(view) => own,
-        _ if view.state.fenced.contains(&view.me) => Decision::wait(maintenance::why_fenced(view)),
-        _ => follower::clone(view, |from| Reason::ClonesAfterFailure {
-            from,
-            cause: CloneCause::OtherVersion,
-        }),
-    })
+
+    // The leader has no server to copy, so it lets another member lead.
+    if let Some(record) = view.own_lease() {
+        return Some(match with_own_data {
+            Some(decision) if !fails => decision,
+            _ => give_up(view, record),
+        });
+    }
+    let prefers_copy = (fails || view.local.reinit) && may_copy(view);
+    if with_own_data.is_some() && !prefers_copy {
+        return with_own_data;
+    }
+    if view.state.fenced.contains(&view.me) {
+        return Some(Decision::wait(maintenance::why_fenced(view)));
+    }
+    let cause = CloneCause::OtherVersion;
+    Some(follower::clone(view, |from| Reason::ClonesAfterFailure { from, cause }))
 }
 
 fn give_up(view: &View<'_>, record: &LeaderRecord) -> Decision {
@@ -276,8 +298,13 @@ fn use_own_data(view: &View<'_>, last: &Upgraded, data: &ClusterData) -> Option<
         return None;
     }
     let keep_old = is_keeper && last.way_back == WayBack::Open;
-    Some(match is_keeper && !view.local.upgrade.has_files {
-        true => act(view, last.id, UpgradeAction::AddFiles { as_links: !keep_old }, Job::AddFiles),
-        false => act(view, last.id, UpgradeAction::Swap { epoch, keep_old }, Job::Swap),
-    })
+    if is_keeper && !view.local.upgrade.has_files {
+        return Some(act(
+            view,
+            last.id,
+            UpgradeAction::AddFiles { as_links: !keep_old },
+            Job::AddFiles,
+        ));
+    }
+    Some(act(view, last.id, UpgradeAction::Swap { epoch, keep_old }, Job::Swap))
 }

@@ -36,13 +36,16 @@ impl Postgres {
         false
     }
 
+    /// Takes the result of a probe. Returns whether the server has just begun to get WAL.
     pub(super) fn answered(&mut self, mut status: ServerStatus, now: BootInstant) -> bool {
         // Without a WAL receiver, a standby reports the timeline of its last restart point. It is never on an older
         // timeline than the one that was found on its disk.
-        if let Some(data) = self.cluster().filter(|_| status.in_recovery)
+        if status.in_recovery
+            && let Some(data) = self.cluster()
             && let Some(end) = data.disk_end.filter(|end| status.timeline < end.timeline)
         {
-            (status.timeline, status.history) = (end.timeline, data.history.clone());
+            status.timeline = end.timeline;
+            status.history = data.history.clone();
         }
         // A standby whose connection has ended usually returns within a moment. A single probe without a stream is
         // therefore not treated as a loss of the stream, which would prevent a switchover.
@@ -150,8 +153,12 @@ impl Postgres {
 
 /// The synchronous standbys that are not streaming, if fewer are streaming than a commit waits for.
 fn missing_standbys(status: &ServerStatus) -> Option<Vec<MemberName>> {
-    let quorum = status.commit_quorum.as_ref().filter(|_| !status.in_recovery)?;
-    let missing = || quorum.standbys.iter().filter(|one| !status.standbys.contains_key(*one));
+    if status.in_recovery {
+        return None;
+    }
+    let quorum = status.commit_quorum.as_ref()?;
+    let missing =
+        || quorum.standbys.iter().filter(|standby| !status.standbys.contains_key(*standby));
     let too_few = quorum.standbys.len() - missing().count() < quorum.acks;
     too_few.then(|| missing().map(|standby| standby.member.clone()).collect())
 }

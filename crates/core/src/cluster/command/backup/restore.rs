@@ -54,7 +54,8 @@ pub(super) fn finish(
     entry: Entry,
     id: u64,
     incarnation: Incarnation,
-    (parent, wal_end): (HistoryEntry, Lsn),
+    parent: HistoryEntry,
+    wal_end: Lsn,
     at: WallTime,
 ) -> Result<(), Rejection> {
     let (runner, Restoring { timeline, is_decided, .. }) = restoring(state, id)?;
@@ -74,21 +75,26 @@ pub(super) fn finish(
             archive.next =
                 Position { timeline, lsn: Lsn(parent.end.0 - parent.end.0 % archive.segment_size) };
         }
-        (archive.leader_lacks_next, archive.gap, archive.needs_backup) = (false, None, true);
+        archive.leader_lacks_next = false;
+        archive.gap = None;
+        archive.needs_backup = true;
     }
 
     let mut change =
         change_of(state, ChangeKind::Restore, &runner, at, ChangeReason::Restore { position });
-    (change.timeline, change.synchronous) = (Some((timeline, parent.end)), false);
+    change.timeline = Some((timeline, parent.end));
+    change.synchronous = false;
     let epoch = grant(state, runner.clone(), incarnation);
     state.timelines.reserved.retain(|number, _| *number <= timeline);
     state.timelines.reserved.insert(timeline, epoch);
     state.timelines.recorded.insert(timeline, TimelineRecord { epoch, parent: Some(parent) });
     if let Some(record) = state.leader.as_mut() {
-        (record.reserved, record.wal_lsn) = (timeline, wal_end);
+        record.reserved = timeline;
+        record.wal_lsn = wal_end;
     }
     state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
-    (state.acknowledged, state.timelines.continued) = (None, None);
+    state.acknowledged = None;
+    state.timelines.continued = None;
     if state.feature_level >= V0_5_0 {
         state.end_recovery();
     }

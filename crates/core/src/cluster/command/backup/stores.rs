@@ -82,7 +82,8 @@ fn keep_only(backups: &mut Backups, kept: Option<Archive>) -> Result<(), Rejecti
     backups.results.retain(|ended| stays(&ended.run));
     // Tasks from before feature level 5 name no store.
     runs(backups).for_each(|run| run.store.clone_from(&store));
-    (backups.archive, backups.other_archive) = (kept, None);
+    backups.archive = kept;
+    backups.other_archive = None;
     Ok(())
 }
 
@@ -108,7 +109,8 @@ pub(super) fn relocate(
 /// Returns the event for a gap, or for WAL that a failover has left behind.
 pub(super) fn advance(
     state: &mut ClusterState,
-    (epoch, store): (Epoch, Option<&str>),
+    epoch: Epoch,
+    store: Option<&str>,
     Range { start: seen, end: next }: Range<Position>,
     how: Progress,
     at: WallTime,
@@ -119,16 +121,18 @@ pub(super) fn advance(
         state.archived_anywhere().filter(|ahead| *ahead > seen && state.backups.has_two_stores());
     let is_foremost = state.backups.foremost().is_some_and(|archive| archive.next == seen);
     let goes_back = is_foremost && next.lsn < seen.lsn && state.feature_level >= V0_6_0;
-    let left_behind = goes_back.then(|| state.bytes_left_behind(seen)).flatten();
+    let left_behind = if goes_back { state.bytes_left_behind(seen) } else { None };
     let archive = archive(state, store)?;
     if !is_current || archive.next != seen {
         return Err(OUTDATED);
     }
-    (archive.next, archive.leader_lacks_next) = (next, how == Progress::LeaderLacks);
+    archive.next = next;
+    archive.leader_lacks_next = how == Progress::LeaderLacks;
     if how == Progress::Skipped {
         // A gap that passed the other store would release segments which that store may still get from a standby.
         archive.next = ahead.map_or(next, |ahead| ahead.min(next));
-        (archive.gap, archive.needs_backup) = (Some(seen.lsn), true);
+        archive.gap = Some(seen.lsn);
+        archive.needs_backup = true;
         return Ok(Some(EventDetail::ArchiveGap { from: seen.lsn, to: archive.next.lsn }));
     }
     if next.lsn > seen.lsn {

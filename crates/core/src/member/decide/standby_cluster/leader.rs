@@ -20,7 +20,10 @@ struct Rank {
 
 /// The proposal with which this member takes the grant, if it should.
 pub(super) fn request(view: &View<'_>) -> Option<Action> {
-    let own = own_rank(view).filter(|_| !leads(view))?;
+    if leads(view) {
+        return None;
+    }
+    let own = own_rank(view)?;
     let is_better = |name: &MemberName| {
         let rank = view.recent_peer(name).and_then(|peer| rank_of(view, name, peer));
         match view.state.standby_leader() {
@@ -68,14 +71,15 @@ fn own_rank(view: &View<'_>) -> Option<Rank> {
     };
     let is_able =
         view.agent.registered && view.agent.stopping == Stopping::No && !view.local.cannot_start();
-    rank(view, &view.me, end).filter(|_| is_able)
+    if is_able { rank(view, &view.me, end) } else { None }
 }
 
 fn rank_of(view: &View<'_>, name: &MemberName, peer: &PeerView) -> Option<Rank> {
+    if peer.stopping || peer.facts.cannot_start || peer.data == Some(PeerData::Unusable) {
+        return None;
+    }
     let has_data = matches!(peer.data, Some(PeerData::Cluster(_))) && peer.position.lsn.0 > 0;
-    let is_able =
-        !peer.stopping && !peer.facts.cannot_start && peer.data != Some(PeerData::Unusable);
-    rank(view, name, has_data.then_some(peer.position)).filter(|_| is_able)
+    rank(view, name, has_data.then_some(peer.position))
 }
 
 /// Whether the grant has no holder who should keep it.

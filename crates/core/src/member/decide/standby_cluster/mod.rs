@@ -77,7 +77,7 @@ fn for_own_server(view: &View<'_>) -> Decision {
     if view.local.reinit && can_copy {
         return copy(view, None);
     }
-    if let Some(cause) = why_replaced(view, data).filter(|_| can_copy) {
+    if can_copy && let Some(cause) = why_replaced(view, data) {
         return copy(view, Some(cause));
     }
     match &view.local.pg {
@@ -95,8 +95,9 @@ fn for_own_server(view: &View<'_>) -> Decision {
 
 /// Without a cause, the member has no usable data, or an operator has requested the copy.
 pub(super) fn copy(view: &View<'_>, cause: Option<CloneCause>) -> Decision {
-    let Some((from, _)) = upstream(view).filter(|_| view.agent.registered) else {
-        return Decision::wait(Reason::AwaitsStandbyLeader);
+    let from = match upstream(view) {
+        Some((from, _)) if view.agent.registered => from,
+        _ => return Decision::wait(Reason::AwaitsStandbyLeader),
     };
     let reason = match cause {
         _ if leads(view) => Reason::CopiesSource(cause),
@@ -130,9 +131,13 @@ fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
         _ => return None,
     };
     // Shortly after a change of the upstream server, its status and the errors of PostgreSQL can be outdated.
-    let is_stuck = view.now >= view.local.pg_since + view.timings.status_valid;
-    let (_, theirs) =
-        of_upstream(view).filter(|(system, _)| *system == data.system_identifier && is_stuck)?;
+    if view.now < view.local.pg_since + view.timings.status_valid {
+        return None;
+    }
+    let (system, theirs) = of_upstream(view)?;
+    if system != data.system_identifier {
+        return None;
+    }
     let end = Position { timeline: data.disk_end?.timeline, lsn: pg.replayed };
     if (WalLine { end, history: data.history.clone() }).is_abandoned_by(&theirs) {
         return Some(CloneCause::AbandonedBySource);
@@ -142,7 +147,10 @@ fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
         let has_archive = view.state.settings.standby_cluster.as_ref()?.restore_command().is_some();
         return (!has_archive).then_some(CloneCause::WalRemoved { from: pg.received });
     }
-    let leader = running_leader(view).filter(|_| pg.source == WalSource::Leader)?;
+    if pg.source != WalSource::Leader {
+        return None;
+    }
+    let leader = running_leader(view)?;
     match &pg.replay {
         Replay::Held => None,
         _ if leader.oldest_wal > Some(pg.received) => {

@@ -17,7 +17,10 @@ use crate::member::view::{DataView, PgView, View};
 
 /// `None` unless this member must carry out a promotion.
 pub(super) fn decide(view: &View<'_>) -> Option<Decision> {
-    let accepts = view.state.pending_promotion().filter(|_| leads(view))?.accepts;
+    if !leads(view) {
+        return None;
+    }
+    let accepts = view.state.pending_promotion()?.accepts;
     let attempt = view.state.bootstrap.attempt()?;
     let (step, reason) = match next(view, attempt, accepts) {
         Ok(Next::Act(decision)) => return Some(decision.until(view.now + view.timings.window)),
@@ -46,22 +49,24 @@ fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<Next, StandbyRef
     let act = |action| Decision::act(action, Reason::PreparesPromotion);
     let source = &view.local.source;
     let examine = act(Action::ExamineSource(Some(accepts)));
-    let current = source
-        .last
-        .as_ref()
-        .map(|(circumstances, _)| circumstances)
-        .filter(|circumstances| circumstances.promotion == Some(attempt));
-    let (Some(circumstances), Some(verdict)) = (current, source.verdict(accepts)) else {
-        return Ok(Next::Act(examine));
+    // The source must have stopped (rules P1 and P2). Only an examination for this request counts.
+    let circumstances = match &source.last {
+        Some((circumstances, _)) if circumstances.promotion == Some(attempt) => circumstances,
+        _ => return Ok(Next::Act(examine)),
     };
-    verdict?;
+    if let Some(Err(refusal)) = source.verdict(accepts) {
+        return Err(refusal);
+    }
+
+    // The server then stops receiving WAL, and a second examination finds its final position.
     if view.local.promise_proven != Some(EPOCH) {
         return Ok(Next::Act(
             view.unless_failed(Job::Promise, act(Action::Promise { epoch: EPOCH })),
         ));
     }
-    let Some(report) = source.report().filter(|_| circumstances.was_detached) else {
-        return Ok(Next::Act(examine));
+    let report = match source.report() {
+        Some(report) if circumstances.was_detached => report,
+        _ => return Ok(Next::Act(examine)),
     };
     if let Some(name) = member_with_more_wal(view, data.system_identifier, report) {
         return Err(StandbyRefusal::MemberIsAhead(name.clone()));
