@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use howdah_config::desired::Desired;
 use howdah_core::cluster::activity::applying::{Changes, Stage};
-use howdah_core::cluster::activity::sequence::Kind;
-use howdah_core::cluster::activity::{Answer, Request};
+use howdah_core::cluster::activity::sequence::SequenceKind;
+use howdah_core::cluster::activity::{ActivityRequest, Ruling};
 use howdah_core::cluster::upgrade::WayBack;
 use howdah_core::forecast::first_unmet;
 use howdah_core::message::ProblemCode;
@@ -60,7 +60,7 @@ pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
 
 /// Whether the file may be applied now. Unlike the command, it does not replace a `howdah apply` that is in progress.
 pub(super) fn accepts_changes(view: &ClusterView<'_>) -> bool {
-    view.state.activities().all(|activity| activity.answer(Request::Apply) == Answer::Allow)
+    view.state.activities().all(|activity| activity.answer(ActivityRequest::Apply) == Ruling::Allow)
         && view.state.feature_level >= level::V0_3_0
 }
 
@@ -69,7 +69,7 @@ pub(super) fn accepts_changes(view: &ClusterView<'_>) -> bool {
 pub(super) fn may_differ(view: &ClusterView<'_>, changed_at: WallTime, now: WallTime) -> bool {
     let of_job = view.state.last_change_by_chart();
     let is_ahead_of_file = |at| at > changed_at && now.since(at) < JOB_PATIENCE;
-    !view.state.permits(Request::Unattended) || of_job.is_some_and(is_ahead_of_file)
+    !view.state.permits(ActivityRequest::Unattended) || of_job.is_some_and(is_ahead_of_file)
 }
 
 /// A file counts when a majority of the members has it. A new leader with an outdated copy would otherwise undo the last change.
@@ -181,7 +181,7 @@ pub(super) fn upgrade(
     if state.requested.upgrade.is_some_and(|(tried, at)| tried == to && at >= changed_at) {
         return failed(&"was cancelled; see `howdah events`, and run `howdah upgrade`");
     }
-    first_unmet(&view.health_checks(Request::Upgrade))
+    first_unmet(&view.health_checks(ActivityRequest::Upgrade))
         .map_or(Ok(Some(to)), |why| Err(Obstacle::Waiting(format!("the upgrade waits: {why}"))))
 }
 
@@ -194,7 +194,7 @@ fn must_restart(view: &ClusterView<'_>, now: WallTime) -> Result<bool, Obstacle>
         name == "synchronous_commit"
             || versions.iter().any(|version| version.settings.parameters.contains_key(name))
     };
-    if view.awaits_settings() || !view.state.permits(Request::Restart) {
+    if view.awaits_settings() || !view.state.permits(ActivityRequest::Restart) {
         return Err(Obstacle::Passing);
     }
     let mut pending = report.members.iter().flat_map(|member| member.pending_restart.keys());
@@ -209,7 +209,7 @@ fn must_restart(view: &ClusterView<'_>, now: WallTime) -> Result<bool, Obstacle>
     // A rolling restart of the same members may have been tried since the last change.
     let tried = report.sequence.as_ref().filter(|sequence| {
         let mut pending = report.members.iter().filter(|member| !member.pending_restart.is_empty());
-        sequence.kind == Kind::RollingRestart
+        sequence.kind == SequenceKind::RollingRestart
             && sequence.audit.as_ref().is_some_and(|began| began.at >= changed_at)
             && pending.all(|member| sequence.steps.iter().any(|step| step.member == member.name))
     });

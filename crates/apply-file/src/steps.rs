@@ -134,7 +134,7 @@ impl Steps<'_> {
         }
         // If a failover undoes a change, the next leader repeats it.
         let changes = node.provision(objects.clone(), true).await?;
-        if changes.iter().any(|change| *change != provision::Change::Replicate) {
+        if changes.iter().any(|change| *change != provision::ObjectChange::Replicate) {
             let made =
                 runner::run(node, &self.caller(), Provision { objects, dry_run: false }).await?;
             self.announce(&made.changes.join(", "), &made.warnings).await;

@@ -7,8 +7,8 @@ use clap::{Arg, Command, CommandFactory};
 use howdah_core::Epoch;
 use howdah_core::cluster::history::journal::Severity;
 use howdah_core::cluster::operation::Success;
-use howdah_core::forecast::{Found, Precondition};
-use howdah_core::progress::Step;
+use howdah_core::forecast::{CheckDetail, Precondition};
+use howdah_core::progress::ProgressStep;
 use howdah_core::report::{ClusterReport, Summary};
 use howdah_core::status::{CopyProgress, MemberReport, MemberState};
 use howdah_rpc::control::{
@@ -275,37 +275,41 @@ fn configuration_sample(name: &str, one: &'static str) -> Option<(&'static str, 
 fn action_sample(name: &str) -> Option<OperationView> {
     let changed = Success::LeaderChanged { leader: "n2".into(), epoch: Epoch(2) };
     let (leader, steps, end) = match name {
-        "howdah switchover" => {
-            ("n2", vec![Step::HandoverRequested { from: "n1".into(), to: "n2".into() }], changed)
+        "howdah switchover" => (
+            "n2",
+            vec![ProgressStep::HandoverRequested { from: "n1".into(), to: "n2".into() }],
+            changed,
+        ),
+        "howdah failover" => {
+            ("n2", vec![ProgressStep::EpochEndRequested { epoch: Epoch(1) }], changed)
         }
-        "howdah failover" => ("n2", vec![Step::EpochEndRequested { epoch: Epoch(1) }], changed),
         "howdah promote" => (
             "n1",
             Vec::new(),
             Success::Promoted { leader: "n1".into(), timeline: howdah_core::Timeline(18) },
         ),
         "howdah reinit" => {
-            let copying = Step::MemberProgress {
+            let copying = ProgressStep::MemberProgress {
                 remaining_s: Some(12),
                 member: "n3".into(),
                 state: MemberState::Copying,
                 progress: Some(CopyProgress { percent: 40, bytes: 16 << 20 }),
             };
-            let steps = vec![Step::RebuildStarted { member: "n3".into() }, copying];
+            let steps = vec![ProgressStep::RebuildStarted { member: "n3".into() }, copying];
             ("n1", steps, Success::Rebuilt { member: "n3".into() })
         }
         "howdah restart" => {
-            let steps = vec![Step::RestartStarted { member: "n3".into() }];
+            let steps = vec![ProgressStep::RestartStarted { member: "n3".into() }];
             ("n1", steps, Success::Restarted { member: "n3".into() })
         }
-        "howdah pause" => ("n1", vec![Step::PauseRequested], Success::Paused),
-        "howdah resume" => ("n1", vec![Step::PauseRequested], Success::Resumed),
+        "howdah pause" => ("n1", vec![ProgressStep::PauseRequested], Success::Paused),
+        "howdah resume" => ("n1", vec![ProgressStep::PauseRequested], Success::Resumed),
         "howdah fence" => {
-            let steps = vec![Step::FenceRequested { member: "n3".into(), fenced: true }];
+            let steps = vec![ProgressStep::FenceRequested { member: "n3".into(), fenced: true }];
             ("n1", steps, Success::Fenced { member: "n3".into() })
         }
         "howdah unfence" => {
-            let steps = vec![Step::FenceRequested { member: "n3".into(), fenced: false }];
+            let steps = vec![ProgressStep::FenceRequested { member: "n3".into(), fenced: false }];
             ("n1", steps, Success::Unfenced { member: "n3".into() })
         }
         _ => return None,
@@ -330,7 +334,7 @@ fn dry_run_sample(name: &str) -> Option<(&'static str, String)> {
     let check = Check {
         name: precondition.to_string(),
         met: true,
-        detail: Found::Members(members).to_string(),
+        detail: CheckDetail::Members(members).to_string(),
         code: String::new(),
     };
     let mut view = OperationView::new(true);

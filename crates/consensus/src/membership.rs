@@ -9,7 +9,7 @@ use std::time::Duration;
 use howdah_core::cluster::command::{FoundGroup, RetireNode};
 use howdah_core::cluster::history::format1::TYPED_FACTS;
 use howdah_core::cluster::membership::JoinRefusal;
-use howdah_core::cluster::voters::{self, Contact, Node, Step};
+use howdah_core::cluster::voters::{self, Contact, Node, VoterStep};
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterId, Command, MemberName, NodeId};
 use howdah_rpc::raft::{JoinRequest, JoinResponse};
@@ -187,17 +187,19 @@ fn repair(core: &NodeCore, metrics: &RaftMetrics<Types>) -> Option<Change> {
     has_moved.then(|| Change::SetNodes(BTreeMap::from([(core.context.me, me)])))
 }
 
-async fn carry_out(core: &NodeCore, step: Step) -> Result<(), String> {
+async fn carry_out(core: &NodeCore, step: VoterStep) -> Result<(), String> {
     match step {
-        Step::SetVoters(voters) => {
+        VoterStep::SetVoters(voters) => {
             change(core, Change::ReplaceAllVoters(voters.iter().map(|id| id.0).collect())).await
         }
-        Step::DropNode(node) => change(core, Change::RemoveNodes(BTreeSet::from([node.0]))).await,
-        Step::HandOver(node) => {
+        VoterStep::DropNode(node) => {
+            change(core, Change::RemoveNodes(BTreeSet::from([node.0]))).await
+        }
+        VoterStep::HandOver(node) => {
             crate::membership::transfer_leadership_to(core, node.0).await;
             Ok(())
         }
-        Step::Propose(command) => {
+        VoterStep::Propose(command) => {
             let proposed =
                 propose(core, &command.stamped(crate::wall_time()), CHANGE_TIMEOUT).await;
             proposed.map(drop).map_err(|error| error.to_string())

@@ -1,7 +1,7 @@
 //! What a client receives while an operation is carried out.
 
 use crate::cluster::Event;
-use crate::cluster::activity::sequence::{self, Task};
+use crate::cluster::activity::sequence::{self, SequenceTask};
 use crate::cluster::operation::{OperationError, Success};
 use crate::forecast::Check;
 use crate::ids::{Epoch, MemberName};
@@ -9,7 +9,7 @@ use crate::status::{CopyProgress, MemberState};
 
 /// A step of an operation, reported while it is carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ProgressStep {
     HandoverRequested {
         from: MemberName,
         to: MemberName,
@@ -56,7 +56,7 @@ pub enum Step {
 /// What a client receives while an operation is carried out.
 #[derive(Clone, Debug)]
 pub enum Progress {
-    Step(Step),
+    Step(ProgressStep),
     /// An event in the replicated log during the operation.
     Event(Box<Event>),
     /// The preconditions, which are the result of a dry run.
@@ -71,13 +71,13 @@ pub struct Ending {
     pub leader: Option<MemberName>,
 }
 
-impl sequence::Step {
+impl sequence::SequenceStep {
     /// The message for a client when the step has begun.
-    pub fn announcement(&self) -> Option<Step> {
+    pub fn announcement(&self) -> Option<ProgressStep> {
         match (self.start.as_ref()?.switchover.clone(), &self.task) {
-            (Some((from, to)), _) => Some(Step::HandoverRequested { from, to }),
-            (None, Task::RestartPostgres { .. }) => {
-                Some(Step::RestartStarted { member: self.member.clone() })
+            (Some((from, to)), _) => Some(ProgressStep::HandoverRequested { from, to }),
+            (None, SequenceTask::RestartPostgres { .. }) => {
+                Some(ProgressStep::RestartStarted { member: self.member.clone() })
             }
             (None, _) => None,
         }

@@ -73,7 +73,7 @@ pub struct Database {
 
 /// No change drops a role, a database or an extension.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Change {
+pub enum ObjectChange {
     /// Too few standbys have confirmed the present roles and databases.
     Replicate,
     CreateRole(String),
@@ -105,7 +105,7 @@ pub enum Change {
     },
 }
 
-impl Change {
+impl ObjectChange {
     /// The role that is created or changed.
     pub fn role(&self) -> Option<&String> {
         match self {
@@ -152,9 +152,9 @@ impl Objects {
 
     /// The changes that turn `present` into these objects, in the order in which they must be made. In `present`, a role
     /// has the wanted password if its verifier matches, and otherwise none.
-    pub fn changes_from(&self, present: &Self) -> Vec<Change> {
+    pub fn changes_from(&self, present: &Self) -> Vec<ObjectChange> {
         let new = self.roles.keys().filter(|name| !present.roles.contains_key(*name));
-        let mut changes: Vec<Change> = new.cloned().map(Change::CreateRole).collect();
+        let mut changes: Vec<ObjectChange> = new.cloned().map(ObjectChange::CreateRole).collect();
         // What `CREATE ROLE` gives.
         let created = Role { attributes: ["inherit".to_owned()].into(), ..Role::default() };
         for (name, role) in &self.roles {
@@ -168,35 +168,36 @@ impl Objects {
 
     /// Leaves out the roles and the passwords that these changes do not concern.
     #[must_use]
-    pub fn reduced_to(mut self, changes: &[Change]) -> Self {
-        let changed: BTreeSet<&String> = changes.iter().filter_map(Change::role).collect();
+    pub fn reduced_to(mut self, changes: &[ObjectChange]) -> Self {
+        let changed: BTreeSet<&String> = changes.iter().filter_map(ObjectChange::role).collect();
         self.roles.retain(|name, _| changed.contains(name));
         for (name, role) in &mut self.roles {
-            role.password.take_if(|_| !changes.contains(&Change::SetPassword(name.clone())));
+            role.password.take_if(|_| !changes.contains(&ObjectChange::SetPassword(name.clone())));
         }
         self
     }
 }
 
 impl Database {
-    fn changes_from(&self, name: &str, present: Option<&Self>) -> Vec<Change> {
+    fn changes_from(&self, name: &str, present: Option<&Self>) -> Vec<ObjectChange> {
         let database = || name.to_owned();
         let owner = self.owner.clone();
         let first = match present {
-            None => Some(Change::CreateDatabase { name: database(), owner }),
+            None => Some(ObjectChange::CreateDatabase { name: database(), owner }),
             Some(present) if present.owner == owner => None,
-            Some(_) => owner.map(|owner| Change::SetOwner { database: database(), owner }),
+            Some(_) => owner.map(|owner| ObjectChange::SetOwner { database: database(), owner }),
         };
         let is_missing =
             |name: &&String| present.is_none_or(|database| !database.extensions.contains(*name));
         let missing = self.extensions.iter().filter(is_missing).cloned();
-        let created = missing.map(|name| Change::CreateExtension { database: database(), name });
+        let created =
+            missing.map(|name| ObjectChange::CreateExtension { database: database(), name });
         first.into_iter().chain(created).collect()
     }
 }
 
 impl Role {
-    fn changes_from(&self, name: &str, present: &Self) -> Vec<Change> {
+    fn changes_from(&self, name: &str, present: &Self) -> Vec<ObjectChange> {
         let keyword = |(attribute, _): (&str, bool)| {
             let is_on = self.attributes.contains(attribute);
             let keyword = format!("{}{}", if is_on { "" } else { "NO" }, attribute.to_uppercase());
@@ -210,20 +211,20 @@ impl Role {
         let role = || name.to_owned();
         let mut changes = Vec::new();
         if !keywords.is_empty() {
-            changes.push(Change::SetAttributes { role: role(), keywords });
+            changes.push(ObjectChange::SetAttributes { role: role(), keywords });
         }
         if self.password.is_some() && self.password != present.password {
-            changes.push(Change::SetPassword(role()));
+            changes.push(ObjectChange::SetPassword(role()));
         }
         let revoked = present.in_roles.difference(&self.in_roles).cloned();
-        changes.extend(revoked.map(|group| Change::Revoke { role: role(), group }));
+        changes.extend(revoked.map(|group| ObjectChange::Revoke { role: role(), group }));
         let granted = self.in_roles.difference(&present.in_roles).cloned();
-        changes.extend(granted.map(|group| Change::Grant { role: role(), group }));
+        changes.extend(granted.map(|group| ObjectChange::Grant { role: role(), group }));
         changes
     }
 }
 
-impl Display for Change {
+impl Display for ObjectChange {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::CreateRole(role) => write!(f, "create role {role}"),
@@ -299,7 +300,7 @@ mod tests {
     fn lost_rights_are_warnings_and_only_new_passwords_remain() {
         let wanted = objects(&["login", "inherit"], "readers", "app");
         let changes = wanted.changes_from(&objects(&["replication", "inherit"], "writers", "app"));
-        let warnings: Vec<_> = changes.iter().filter_map(Change::warning).collect();
+        let warnings: Vec<_> = changes.iter().filter_map(ObjectChange::warning).collect();
         assert_eq!(
             warnings,
             ["role app loses REPLICATION", "role app loses the rights of writers"]

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use howdah_core::cluster::activity::Request::*;
-use howdah_core::cluster::activity::Request::{self};
-use howdah_core::cluster::activity::{Activity, Answer};
+use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::activity::ActivityRequest::*;
+use howdah_core::cluster::activity::{Activity, Ruling};
 use howdah_core::cluster::command::BeginRemoval;
-use howdah_core::cluster::recovery::Plan;
+use howdah_core::cluster::recovery::RecoveryPlan;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::{Outcome, level};
 use howdah_testkit::short_or_long;
@@ -25,7 +25,7 @@ Each section names an activity, and the requests that it refuses or that end it.
 preconditions still apply. `--dry-run` gives the same answer as the command. No activity refuses `howdah failover`.
 ";
 
-const REQUESTS: [(Request, &str); 21] = [
+const REQUESTS: [(ActivityRequest, &str); 21] = [
     (Restore, "`restore`"),
     (Upgrade, "`upgrade`"),
     (Undo, "`upgrade --undo`"),
@@ -89,7 +89,7 @@ fn dry_run_and_log_agree_and_each_permitted_pair_ends_well() {
             assert_ne!(sim.request(request), Some(!is_permitted), "{pair} in the log");
             if is_permitted {
                 let remains = sim.state().activities().any(|it| it == activity);
-                assert!(!remains || activity.answer(request) != Answer::Cancel, "{pair}");
+                assert!(!remains || activity.answer(request) != Ruling::Cancel, "{pair}");
                 if is_run_to_its_end.next() == Some(true) {
                     let trace = sim.finish_activities().err();
                     failures.extend(trace.map(|trace| format!("{pair}: {trace}")));
@@ -114,7 +114,7 @@ fn the_manual_says_what_the_table_and_a_recovery_do() {
     let (mut page, mut seen) = (INTRODUCTION.to_owned(), BTreeSet::new());
     for (activity, sim) in activities().into_iter().filter(|(it, _)| seen.insert(it.in_manual())) {
         let outlasts = |lost: &str| {
-            let plan = Plan { lost: [lost.into()].into(), ..Plan::default() };
+            let plan = RecoveryPlan { lost: [lost.into()].into(), ..RecoveryPlan::default() };
             let after = sim.state().after_recovery(&plan, &[]).0;
             assert_eq!(after.fenced.is_empty(), !after.awaits_other_data(), "{activity:?}");
             after.activities().any(|it| it == activity)
@@ -127,9 +127,9 @@ fn the_manual_says_what_the_table_and_a_recovery_do() {
         let mut rows = BTreeMap::<String, Vec<&str>>::new();
         for (request, name) in REQUESTS {
             let answer = match activity.answer(request) {
-                Answer::Allow => continue,
-                Answer::Replace | Answer::Cancel => "ends this activity".to_owned(),
-                Answer::Refuse { why, .. } => format!("refused: {why}"),
+                Ruling::Allow => continue,
+                Ruling::Replace | Ruling::Cancel => "ends this activity".to_owned(),
+                Ruling::Refuse { why, .. } => format!("refused: {why}"),
             };
             rows.entry(answer).or_default().push(name);
         }

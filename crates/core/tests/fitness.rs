@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use howdah_core::cluster::Unfit;
-use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
-use howdah_core::cluster::backup::schedule::{Standby, runner};
+use howdah_core::cluster::activity::sequence::{
+    Sequence, SequenceKind, SequenceStep, SequenceTask,
+};
+use howdah_core::cluster::backup::schedule::{RunnerCandidate, runner};
 use howdah_core::cluster::election::fitness::Findings;
 use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::procedure::{CurrentStep, Next, Runner};
@@ -52,10 +54,10 @@ enum Restart {
 
 /// What the leader does in a rolling restart when its own turn has come.
 fn restart_of_leader(cluster: &mut Situation) -> Restart {
-    let steps = vec![Step::new(&"n1".into(), Task::HandOver)];
+    let steps = vec![SequenceStep::new(&"n1".into(), SequenceTask::HandOver)];
     cluster.me = "n1".into();
     cluster.status("n1", |status| status.facts.agent = Some(AgentFacts::default()));
-    cluster.state.sequence = Some(Sequence::after(None, Kind::RollingRestart, steps));
+    cluster.state.sequence = Some(Sequence::after(None, SequenceKind::RollingRestart, steps));
     let next = Runner::new(CurrentStep::of(&cluster.state).expect("a step"), cluster.now)
         .next(&cluster.view());
     cluster.state.sequence = None;
@@ -102,8 +104,11 @@ fn each_choice_of_a_member_avoids_one_that_is_unfit_in_any_way() {
             text(&checks)
         );
 
-        let standby =
-            |name: &MemberName| Standby { is_synchronous: true, lag_bytes: 0, name: name.clone() };
+        let standby = |name: &MemberName| RunnerCandidate {
+            is_synchronous: true,
+            lag_bytes: 0,
+            name: name.clone(),
+        };
         assert_eq!(runner(&cluster.state, vec![standby(&n2), standby(&n3)], &n1, 1), n3, "backups");
 
         let unfit = format!("tag n2 clonefrom unfit={}", kind.tag());

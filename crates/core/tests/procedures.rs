@@ -1,12 +1,14 @@
 //! Each kind of procedure survives an interruption at each of its actions and proposals.
 
-use howdah_core::cluster::activity::sequence::{Kind, Sequence, Start, Step, Task};
+use howdah_core::cluster::activity::sequence::{
+    Sequence, SequenceKind, SequenceStep, SequenceTask, StepStart,
+};
 use howdah_core::cluster::command::{BeginSequence, BeginStep, EndStep, ExtendSequence};
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::procedure::{CurrentStep, Runner};
 use howdah_core::status::CopyProgress;
 use howdah_core::{
-    ClusterState, Command, Member, OperationError, Outcome, Rejection, Settings, WallTime,
+    ClusterState, Command, MemberRecord, OperationError, Outcome, Rejection, Settings, WallTime,
 };
 use howdah_testkit::short_or_long;
 use howdah_testkit::sim::Sim;
@@ -45,8 +47,8 @@ fn each_procedure_ends_as_done_or_undone_after_any_interruption() {
 #[test]
 fn a_step_times_out_only_when_its_member_has_stopped_working() {
     let mut cluster = Situation::healthy();
-    let steps = vec![Step::new(&"n3".into(), Task::CatchUp)];
-    cluster.state.sequence = Some(Sequence::after(None, Kind::RollingRestart, steps));
+    let steps = vec![SequenceStep::new(&"n3".into(), SequenceTask::CatchUp)];
+    cluster.state.sequence = Some(Sequence::after(None, SequenceKind::RollingRestart, steps));
     let mut runner = Runner::new(CurrentStep::of(&cluster.state).unwrap(), cluster.now);
     for (is_working, seconds, expected) in [
         (true, 500, None),
@@ -76,13 +78,15 @@ fn check_undone(subject: Subject, interruption: Interruption, undone: usize, mov
         (Subject::Sequence(_), Interruption::Cancelled(_)) => moves..=moves,
         // A plain restart leaves out a member that is unreachable when its step should begin. A step that has begun waits
         // for the member. These sequences have three and five steps.
-        (Subject::Sequence(Kind::Restart), Interruption::MachineCrashes(_)) => 3..=3,
-        (Subject::Sequence(Kind::ScheduledRestart), Interruption::MachineCrashes(_)) => 5..=5,
+        (Subject::Sequence(SequenceKind::Restart), Interruption::MachineCrashes(_)) => 3..=3,
+        (Subject::Sequence(SequenceKind::ScheduledRestart), Interruption::MachineCrashes(_)) => {
+            5..=5
+        }
         // The leader has the last step of a plain restart, and the first of a scheduled one.
-        (Subject::Sequence(Kind::Restart), Interruption::LeaderCrashes) => 1..=moves - 2,
-        (Subject::Sequence(Kind::ScheduledRestart), Interruption::LeaderCrashes) => 1..=1,
+        (Subject::Sequence(SequenceKind::Restart), Interruption::LeaderCrashes) => 1..=moves - 2,
+        (Subject::Sequence(SequenceKind::ScheduledRestart), Interruption::LeaderCrashes) => 1..=1,
         // Each of the two switchovers can fail.
-        (Subject::Sequence(Kind::RollingRestart), _) => 0..=2,
+        (Subject::Sequence(SequenceKind::RollingRestart), _) => 0..=2,
         // The operator cancels only the restarts, and the one switchover can fail.
         (Subject::Apply, Interruption::Cancelled(_)) => 1..=moves - 6,
         (Subject::Apply, _) => 0..=1,
@@ -93,16 +97,18 @@ fn check_undone(subject: Subject, interruption: Interruption, undone: usize, mov
 
 /// The state of a cluster in which a plain restart of n1 and n2 has begun at time 0.
 fn restarting() -> ClusterState {
-    let members = ["n1", "n2"].map(|name| (name.into(), Member::default())).into();
+    let members = ["n1", "n2"].map(|name| (name.into(), MemberRecord::default())).into();
     let mut state = ClusterState { members, ..ClusterState::default() };
-    let step = |name| Step::new(name, Task::RestartPostgres { timeout_ms: 0, only: None });
-    let sequence = Sequence::after(None, Kind::Restart, state.members.keys().map(step).collect());
+    let step =
+        |name| SequenceStep::new(name, SequenceTask::RestartPostgres { timeout_ms: 0, only: None });
+    let sequence =
+        Sequence::after(None, SequenceKind::Restart, state.members.keys().map(step).collect());
     assert_eq!(state.apply(1, BeginSequence(Box::new(sequence)).into()), Outcome::Applied);
     state
 }
 
 fn begin_at(minute: u64) -> Command {
-    let start = Start { at: WallTime(minute * 60_000), ..Start::default() };
+    let start = StepStart { at: WallTime(minute * 60_000), ..StepStart::default() };
     BeginStep { id: 1, index: 0, start }.into()
 }
 

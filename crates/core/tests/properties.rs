@@ -9,7 +9,7 @@ use howdah_core::cluster::command::{
 use howdah_core::cluster::election::{self, count};
 use howdah_core::{
     Ballot, ClusterId, ClusterState, Command, DataId, Epoch, HistoryEntry, Incarnation,
-    LeaderRecord, LeaseState, Lsn, Member, MemberName, NodeId, Nonce, OpenReason, Outcome,
+    LeaderRecord, LeaseState, Lsn, MemberName, MemberRecord, NodeId, Nonce, OpenReason, Outcome,
     Position, Rejection, Settings, SyncState, Tags, Timeline, WallTime,
 };
 use howdah_testkit::invariant;
@@ -103,7 +103,7 @@ impl World {
         for index in 0..NAMES.len() {
             let node_id = NodeId(index as u64 + 1);
             let tags = Tags { failover_priority: index as i32 % 3, ..Tags::default() };
-            let member = Member { node_id, tags, ..Member::default() };
+            let member = MemberRecord { node_id, tags, ..MemberRecord::default() };
             world.commit(Command::from(UpsertMember { name: name(index), member, at: AT }));
         }
         let (member, incarnation) = (name(0), incarnation_of(0));
@@ -496,7 +496,7 @@ fn first_data_with_an_unusable_history_is_rejected() {
     ] {
         let mut state = ClusterState::default();
         let (member, incarnation) = (name(0), incarnation_of(0));
-        state.members.insert(name(0), Member::default());
+        state.members.insert(name(0), MemberRecord::default());
         let grant = Command::from(GrantBootstrap {
             attempt: 1,
             member: member.clone(),
@@ -580,10 +580,10 @@ fn random_sequences_apply_every_kind_of_command() {
 #[test]
 fn new_node_of_the_leader_is_noticed() {
     let mut state = ClusterState::default();
-    let member = |node_id| Member {
+    let member = |node_id| MemberRecord {
         node_id: NodeId(node_id),
         feature_level: howdah_core::FEATURE_LEVEL,
-        ..Member::default()
+        ..MemberRecord::default()
     };
     let join =
         |node_id| Command::from(UpsertMember { name: name(0), member: member(node_id), at: AT });

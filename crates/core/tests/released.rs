@@ -11,7 +11,7 @@ use howdah_core::cluster::history::{event, incident, journal};
 use howdah_core::cluster::{backup, lineage, membership, operation, record, sync, upgrade};
 use howdah_core::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, Versioned};
 use howdah_core::{
-    ClusterState, Command, EventDetail, FEATURE_LEVEL, Member, Outcome, Rejection, WallTime,
+    ClusterState, Command, EventDetail, FEATURE_LEVEL, MemberRecord, Outcome, Rejection, WallTime,
 };
 
 /// The variants that each release has added, by their names in the source.
@@ -32,30 +32,41 @@ const COMMANDS_BY_RELEASE: [(u32, &str); 4] = [
     (V0_5_0, include_str!("released/commands-0.5.0.jsonl")),
 ];
 
+/// The log stores no names of types, but the files in `released/` use those of their time.
+fn name_in_releases(name: &'static str) -> &'static str {
+    match name {
+        "StoreTask" | "SequenceTask" => "Task",
+        "ArchiveProgress" => "Progress",
+        "ScheduledPlan" => "Plan",
+        "SequenceKind" => "Kind",
+        other => other,
+    }
+}
+
 /// `Command`, and the enums that it can contain.
 fn variant_levels() -> Vec<(&'static str, &'static [(&'static str, u32)])> {
     macro_rules! tables {
         ($($module:ident: $($name:ident)+;)+) => {
-            vec![$($((stringify!($name), $module::$name::VARIANT_LEVELS),)+)+]
+            vec![$($((name_in_releases(stringify!($name)), $module::$name::VARIANT_LEVELS),)+)+]
         };
     }
     use sync::choose;
     tables! {
         command: Command Rejection Counter Candidates InvalidQuorum BootstrapConflict;
         operation: Operation Success OperationError RestartCondition LocalRefusal Unchanged WaitingFor AuditResult;
-        backup: Task Target Done BackupCommand Progress BackupConflict;
+        backup: StoreTask Target Done BackupCommand ArchiveProgress BackupConflict;
         event: ReleaseReason CancelReason AsyncReason;
         howdah_core: TokenRole PermanentSlot Profile;
         incident: Incident CopyReason CloneCause;
         record: LeaseState OpenReason;
         eligibility: Ineligible;
         lineage: HistoryConflict;
-        schedule: Plan;
+        schedule: ScheduledPlan;
         choose: Mode;
         job: Job;
         journal: OutageCause WriteRefusal DrillKind;
         membership: MembershipRefusal;
-        sequence: Kind Task;
+        sequence: SequenceKind SequenceTask;
         applying: Stage;
         upgrade: UpgradeConflict;
     }
@@ -145,7 +156,7 @@ fn nested_values_count_for_the_level() {
 #[test]
 fn the_level_rises_with_the_last_upgrade_and_then_excludes_older_members() {
     let register = |state: &mut ClusterState, name: &str, feature_level| {
-        let member = Member { feature_level, ..Member::default() };
+        let member = MemberRecord { feature_level, ..MemberRecord::default() };
         state.apply(1, UpsertMember { name: name.into(), member, at: WallTime(0) }.into())
     };
     let mut state = ClusterState::default();
@@ -168,7 +179,8 @@ fn the_level_rises_with_the_last_upgrade_and_then_excludes_older_members() {
 
 #[test]
 fn any_command_raises_the_level_when_no_older_member_is_left() {
-    let members = [("n1".into(), Member { feature_level: V0_3_0, ..Member::default() })].into();
+    let members =
+        [("n1".into(), MemberRecord { feature_level: V0_3_0, ..MemberRecord::default() })].into();
     let mut state = ClusterState { feature_level: V0_2_0, members, ..ClusterState::default() };
     assert_eq!(state.apply(1, decode(r#"{"RetireNode":{"node_id":3}}"#)), Outcome::Applied);
     assert_eq!(state.feature_level, V0_3_0);

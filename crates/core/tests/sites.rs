@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::Settings;
-use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_testkit::short_or_long;
 use howdah_testkit::sim::Fault::{Isolation, MachineCrash};
@@ -28,7 +28,7 @@ pub fn trial(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Sim {
 /// A copy of the cluster in which a switchover to d1 has just been requested.
 pub fn moving(cluster: &Sim) -> Sim {
     let mut sim = cluster.clone();
-    assert_eq!(sim.request(Request::Switchover), Some(true));
+    assert_eq!(sim.request(ActivityRequest::Switchover), Some(true));
     sim
 }
 

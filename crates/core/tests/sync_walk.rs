@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use howdah_core::DataId;
 use howdah_core::cluster::sync::{
-    CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next,
+    CommitQuorum, Configured, ElectionQuorum, QuorumStep, Recorded, Standby, next,
 };
 
 const STANDBYS: usize = 3;
@@ -84,9 +84,9 @@ fn quorums() -> Vec<Any> {
     of.flat_map(|of| (1..=of.count_ones()).map(move |n| Any { n, of })).collect()
 }
 
-type ChangeFn = dyn Fn(&Recorded<'_>, &Configured<'_>, &CommitQuorum) -> Step;
+type ChangeFn = dyn Fn(&Recorded<'_>, &Configured<'_>, &CommitQuorum) -> QuorumStep;
 
-fn step(state: &State, change: &ChangeFn) -> Step {
+fn step(state: &State, change: &ChangeFn) -> QuorumStep {
     let elections =
         ElectionQuorum { votes: state.recorded.n as usize, voters: standbys(state.recorded.of) };
     let recorded = Recorded { elections: &elections, settled: state.settled };
@@ -110,7 +110,7 @@ fn next_states(state: &State, change: &ChangeFn) -> Vec<State> {
         }
     }
     match step(state, change) {
-        Step::Record(elections) => {
+        QuorumStep::Record(elections) => {
             let recorded = Any::from(&elections);
             // The proposal is applied, which invalidates all earlier ones; or there is no answer.
             found.push(State { recorded, pending: None, settled: true, ..*state });
@@ -118,7 +118,7 @@ fn next_states(state: &State, change: &ChangeFn) -> Vec<State> {
                 found.push(State { pending: Some(recorded), settled: false, ..*state });
             }
         }
-        Step::SetCommitQuorum(commits) => {
+        QuorumStep::SetCommitQuorum(commits) => {
             assert!(state.previous.is_none(), "three commit quorums at the same time: {state:?}");
             let previous = Some(state.commits);
             let commits = Any::from(&commits);
@@ -201,18 +201,18 @@ fn every_change_ends_and_loses_no_acknowledged_commit() {
         for nth in 0.. {
             assert!(nth < 8, "the change does not end: {state:?}");
             let later = match step(&at, &next) {
-                Step::Done => break,
-                Step::Record(elections) => {
+                QuorumStep::Done => break,
+                QuorumStep::Record(elections) => {
                     State { recorded: Any::from(&elections), pending: None, settled: true, ..at }
                 }
-                Step::SetCommitQuorum(commits) => State {
+                QuorumStep::SetCommitQuorum(commits) => State {
                     commits: Any::from(&commits),
                     previous: Some(at.commits),
                     flushed: false,
                     ..at
                 },
-                Step::ProveSetting => State { previous: None, ..at },
-                Step::ProveFlushed => State { flushed: true, ..at },
+                QuorumStep::ProveSetting => State { previous: None, ..at },
+                QuorumStep::ProveFlushed => State { flushed: true, ..at },
             };
             assert_ne!(at, later, "the change makes no progress: {state:?}");
             at = later;
@@ -225,7 +225,7 @@ fn every_change_ends_and_loses_no_acknowledged_commit() {
 
 #[test]
 fn a_missing_rule_is_detected() {
-    type Change = fn(&Recorded<'_>, &Configured<'_>, &CommitQuorum) -> Step;
+    type Change = fn(&Recorded<'_>, &Configured<'_>, &CommitQuorum) -> QuorumStep;
     let mutants: [(&str, Change); 7] = [
         (
             "the commit quorum changes while a proposal is pending",
@@ -235,8 +235,8 @@ fn a_missing_rule_is_detected() {
         ),
         ("one vote too few", |recorded, configured, wanted| {
             match next(recorded, configured, wanted) {
-                Step::Record(elections) => {
-                    Step::Record(ElectionQuorum { votes: elections.votes - 1, ..elections })
+                QuorumStep::Record(elections) => {
+                    QuorumStep::Record(ElectionQuorum { votes: elections.votes - 1, ..elections })
                 }
                 other => other,
             }
@@ -245,37 +245,37 @@ fn a_missing_rule_is_detected() {
             if configured.commits == wanted || !configured.proven {
                 next(recorded, configured, wanted)
             } else {
-                Step::SetCommitQuorum(wanted.clone())
+                QuorumStep::SetCommitQuorum(wanted.clone())
             }
         }),
         ("the election quorum is lowered before WAL is flushed", |recorded, configured, wanted| {
             match next(recorded, configured, wanted) {
-                Step::ProveFlushed => Step::Record(wanted.election_quorum()),
+                QuorumStep::ProveFlushed => QuorumStep::Record(wanted.election_quorum()),
                 other => other,
             }
         }),
         (
             "the election quorum is lowered before all WAL senders use the commit quorum",
             |recorded, configured, wanted| match next(recorded, configured, wanted) {
-                Step::ProveSetting if configured.commits == wanted => {
-                    Step::Record(wanted.election_quorum())
+                QuorumStep::ProveSetting if configured.commits == wanted => {
+                    QuorumStep::Record(wanted.election_quorum())
                 }
                 other => other,
             },
         ),
         ("voters are added without raising the number of votes", |recorded, configured, wanted| {
             match next(recorded, configured, wanted) {
-                Step::Record(elections) if configured.commits != wanted => {
+                QuorumStep::Record(elections) if configured.commits != wanted => {
                     let all = elections.voters.union(&configured.commits.standbys).count();
                     let least = |commits: &CommitQuorum| all + 1 - commits.acks;
                     let votes = least(configured.commits).max(least(wanted));
                     let smaller = ElectionQuorum { votes, ..elections };
                     if *recorded.elections != smaller || !recorded.settled {
-                        Step::Record(smaller)
+                        QuorumStep::Record(smaller)
                     } else if configured.proven {
-                        Step::SetCommitQuorum(wanted.clone())
+                        QuorumStep::SetCommitQuorum(wanted.clone())
                     } else {
-                        Step::ProveSetting
+                        QuorumStep::ProveSetting
                     }
                 }
                 other => other,
@@ -286,7 +286,7 @@ fn a_missing_rule_is_detected() {
             if *recorded.elections == goal {
                 next(recorded, configured, wanted)
             } else {
-                Step::Record(goal)
+                QuorumStep::Record(goal)
             }
         }),
     ];

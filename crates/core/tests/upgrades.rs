@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::Settings;
-use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::cluster::upgrade::WayBack;
 use howdah_testkit::short_or_long;
@@ -21,14 +21,14 @@ pub const LEADER_IS_LOST: Disturbance = Disturbance(MachineCrash, "n1", FOR_GOOD
 pub fn upgrade(synchronous_mode: Mode) -> Sim {
     let settings = Settings { synchronous_mode, ..Settings::default() };
     let mut sim = Sim::settled(settings, ALL).expect("the cluster becomes healthy");
-    sim.request(Request::Upgrade);
+    sim.request(ActivityRequest::Upgrade);
     sim
 }
 
 pub fn undo(mode: Mode) -> Sim {
     let mut sim = upgrade(mode);
     sim.end_upgrade().expect("the upgrade succeeds");
-    sim.request(Request::Undo);
+    sim.request(ActivityRequest::Undo);
     sim
 }
 

@@ -20,7 +20,7 @@ pub fn founded(settings: Settings, members: Id, feature_level: u32) -> ClusterSt
     apply_all(&mut state, [Command::from(FoundGroup { cluster_id, scope, settings })]);
     let announced = (0..members).map(|id| {
         let node_id = NodeId(u64::from(id) + 1);
-        let member = howdah_core::Member { node_id, feature_level, ..Default::default() };
+        let member = howdah_core::MemberRecord { node_id, feature_level, ..Default::default() };
         Command::from(UpsertMember { name: name(id), member, at })
     });
     apply_all(&mut state, announced);

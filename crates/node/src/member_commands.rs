@@ -2,7 +2,7 @@
 
 use howdah_core::MemberName;
 use howdah_core::cluster::operation::{OperationError, ReloadError, Reloaded};
-use howdah_core::provision::{Change, Objects};
+use howdah_core::provision::{ObjectChange, Objects};
 
 use crate::handle::NodeHandle;
 use crate::local_commands::{LocalCommand, TASK_LIMIT};
@@ -58,7 +58,7 @@ impl NodeHandle {
         &self,
         objects: Objects,
         dry_run: bool,
-    ) -> Result<Vec<Change>, OperationError> {
+    ) -> Result<Vec<ObjectChange>, OperationError> {
         let member = self.state().held().ok_or(OperationError::NoLeader)?.holder.clone();
         let result = match member == self.me {
             true => {

@@ -5,8 +5,8 @@ mod restarts;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::Request;
-use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Plan, Scheduled};
+use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Scheduled, ScheduledPlan};
 use howdah_core::cluster::command::Unschedule;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::uncopied_slots;
@@ -97,12 +97,14 @@ async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
         .any(|scheduled| clock::wall().0.saturating_sub(scheduled.at.0) > MAX_DELAY_MS);
     let obstacle = is_late
         .then_some(OperationError::TimeHasPassed)
-        .or(node.state().admit(Request::Unattended).err());
+        .or(node.state().admit(ActivityRequest::Unattended).err());
     if let Some(why) = obstacle {
         for entry in entries {
             perform(node, Skipped { operation: entry.operation(), why: why.clone() }).await;
         }
-    } else if let [Scheduled { member, plan: Plan::Switchover { candidate }, .. }] = &entries[..] {
+    } else if let [Scheduled { member, plan: ScheduledPlan::Switchover { candidate }, .. }] =
+        &entries[..]
+    {
         switch_over(node, member, candidate.as_ref()).await;
     } else {
         restarts::run(node, &entries).await;

@@ -7,22 +7,22 @@
 //! itself with SIGKILL. With `wait` after the failpoint, it instead gives the file the extension
 //! `reached`, and continues when the test has removed that.
 
-use howdah_core::member::host::Request;
+use howdah_core::member::host::HostRequest;
 
 #[cfg(not(feature = "fault-injection"))]
 pub const fn point(_: &str, _: &str) {}
 
 #[cfg(not(feature = "fault-injection"))]
-pub const fn of_request(_: &Request, _: &str) {}
+pub const fn of_request(_: &HostRequest, _: &str) {}
 
 #[cfg(feature = "fault-injection")]
-pub fn of_request(request: &Request, stage: &str) {
+pub fn of_request(request: &HostRequest, stage: &str) {
     let name = match request {
-        Request::Propose { command, .. } => match &**command {
+        HostRequest::Propose { command, .. } => match &**command {
             howdah_core::Command::AdvanceUpgrade(step) => format!("Upgrade{:?}", step.change),
             other => format!("{other:?}"),
         },
-        Request::Upgrade { step, .. } => format!("Upgrade{step:?}"),
+        HostRequest::Upgrade { step, .. } => format!("Upgrade{step:?}"),
         other => format!("{other:?}"),
     };
     point(name.split([' ', '(']).next().unwrap_or_default(), stage);

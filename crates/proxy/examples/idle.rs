@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use howdah_core::{BootInstant, Epoch};
 use howdah_proxy::route::{Leader, Topology};
-use howdah_proxy::{Kind, Limits, Options, Proxy};
+use howdah_proxy::{Limits, Options, PortKind, Proxy};
 
 type AnyError = Box<dyn std::error::Error>;
 
@@ -43,7 +43,7 @@ fn run_proxy() -> Result<(), AnyError> {
         send_proxy_protocol: false,
         read_affinity: true,
     };
-    let listen = BTreeMap::from([(Kind::Write, free_port)]);
+    let listen = BTreeMap::from([(PortKind::Write, free_port)]);
     let proxy = Proxy::open(&Options { listen, limits, allowlist: Vec::new(), threads: 2 })?;
     let leader = Leader {
         name: "n1".into(),

@@ -43,7 +43,7 @@ use admission::Admission;
 use connect::Connector;
 pub use connect::is_silent;
 pub use counters::Counts;
-pub use howdah_core::options::proxy::{Kind, Limits, Network, Options};
+pub use howdah_core::options::proxy::{Limits, Network, Options, PortKind};
 use howdah_core::{Epoch, MemberName};
 use lease_gate::LeaseGate;
 use listener::{Listener, RoutingState};
@@ -62,7 +62,7 @@ pub enum OpenError {
         "cannot listen on {address} (proxy.{}): {why}; check whether another program uses the port",
         .kind.name()
     )]
-    Listen { kind: Kind, address: SocketAddr, why: std::io::Error },
+    Listen { kind: PortKind, address: SocketAddr, why: std::io::Error },
     #[error("cannot start the threads of the proxy: {0}")]
     Threads(std::io::Error),
 }
@@ -70,7 +70,7 @@ pub enum OpenError {
 /// The state of a port, for metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerStatus {
-    pub kind: Kind,
+    pub kind: PortKind,
     /// The address on which it listens.
     pub address: SocketAddr,
     pub connections: usize,
@@ -83,7 +83,7 @@ pub struct ListenerStatus {
 /// One session, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionStatus {
-    pub port: Kind,
+    pub port: PortKind,
     pub client: SocketAddr,
     pub server: MemberName,
     /// The address that PostgreSQL takes for the client's.
@@ -253,7 +253,7 @@ impl Proxy {
     /// primary stopped now, they would get an error. Nothing announces a change; see [`LOGIN_CHECK_INTERVAL`].
     pub fn logins_make_progress(&self) -> bool {
         let mut listeners = self.listeners.iter().map(|(_, listener)| listener);
-        listeners.any(|listener| listener.kind != Kind::Read && listener.logins_make_progress())
+        listeners.any(|listener| listener.kind != PortKind::Read && listener.logins_make_progress())
     }
 
     /// Changes when the last session of a closed gate has ended.

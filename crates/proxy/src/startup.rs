@@ -25,7 +25,7 @@ use crate::listener::waiting::Client;
 use crate::listener::{Listener, NoServer, Server, Target};
 use crate::packet::{self, StartupRequest};
 use crate::response_filter::ResponseFilter;
-use crate::{Kind, admission, cancel, connect, header};
+use crate::{PortKind, admission, cancel, connect, header};
 
 /// How long a client may take for each packet. PostgreSQL's own authentication_timeout is one
 /// minute.
@@ -267,8 +267,8 @@ impl<'a> StartupHandshake<'a> {
             let Some(why) = why else {
                 // Only sessions that can commit need the filter. On the read-only port, these are the sessions with the
                 // primary: a session with a standby ends when the standby becomes the primary.
-                let can_commit =
-                    self.listener.kind != Kind::Read || self.listener.is_primary(&server.target);
+                let can_commit = self.listener.kind != PortKind::Read
+                    || self.listener.is_primary(&server.target);
                 let filter = can_commit.then(ResponseFilter::default);
                 let client = self.client;
                 let peer = self.peer;

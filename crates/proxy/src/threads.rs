@@ -20,7 +20,7 @@ use tokio::task::AbortHandle;
 
 use crate::counters::{Counters, Counts};
 use crate::listener::Listener;
-use crate::{Kind, session};
+use crate::{PortKind, session};
 
 /// Connections that the kernel queues for a busy port.
 const BACKLOG: u32 = 4096;
@@ -41,7 +41,7 @@ struct Thread {
     end: Mutex<Option<oneshot::Sender<()>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
     connections: AtomicUsize,
-    counters: BTreeMap<Kind, Arc<Counters>>,
+    counters: BTreeMap<PortKind, Arc<Counters>>,
 }
 
 impl Threads {
@@ -90,12 +90,12 @@ impl Threads {
     /// read-write port, because a gate does not store the ports of its sessions.
     pub fn count_reset(&self, sessions: usize) {
         for _ in 0..sessions {
-            self.threads[0].counters[&Kind::Write].reset();
+            self.threads[0].counters[&PortKind::Write].reset();
         }
     }
 
     /// The totals of one port.
-    pub fn counts(&self, kind: Kind) -> Counts {
+    pub fn counts(&self, kind: PortKind) -> Counts {
         let mut counts = Counts::default();
         for thread in self.threads.iter() {
             counts.add(&thread.counters[&kind]);
@@ -123,7 +123,7 @@ impl Thread {
                 let _ = runtime.block_on(ended);
                 runtime.shutdown_background();
             })?;
-        let counters = Kind::ALL.map(|kind| (kind, Arc::default())).into();
+        let counters = PortKind::ALL.map(|kind| (kind, Arc::default())).into();
         Ok(Self {
             handle,
             end: Mutex::new(Some(end)),

@@ -207,7 +207,7 @@ mod tests {
 
     use howdah_core::cluster::history::event::ChangeReason;
     use howdah_core::status::{ProxyReport, RaftStatus, ReceivedStatus, Reported};
-    use howdah_core::{Change, LeaseState, Lsn, Member, Position, WallTime};
+    use howdah_core::{Change, LeaseState, Lsn, MemberRecord, Position, WallTime};
 
     use super::*;
 
@@ -262,7 +262,7 @@ mod tests {
             state.settings.ttl_ms = 5000;
             for name in ["n1", "n2", "n3"] {
                 let postgres_address = format!("{name}:5432");
-                let member = Member { postgres_address, ..Member::default() };
+                let member = MemberRecord { postgres_address, ..MemberRecord::default() };
                 state.members.insert(name.into(), member);
             }
             state.leader = Some(LeaderRecord {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use howdah_core::cluster::operation::LocalRefusal;
-use howdah_core::member::host::Event;
+use howdah_core::member::host::HostEvent;
 use howdah_node::clock;
 
 use super::{ControlLoop, LoopEvent};
@@ -26,7 +26,7 @@ impl ControlLoop {
     }
 
     /// Returns the events that have arrived in the meantime.
-    pub(super) async fn fail_for_drill(&mut self) -> Vec<Event> {
+    pub(super) async fn fail_for_drill(&mut self) -> Vec<HostEvent> {
         let node = self.context.node.clone();
         let mut events = Vec::new();
         tracing::warn!(

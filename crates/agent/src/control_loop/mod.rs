@@ -22,7 +22,7 @@ use std::time::Duration;
 use howdah_consensus::{Apart, Applied, Fatal};
 use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::history::incident::Incident;
-use howdah_core::member::host::{self, Effect, Event, PeerReport, TaskId};
+use howdah_core::member::host::{self, Effect, HostEvent, PeerReport, TaskId};
 use howdah_core::member::{Config, Member};
 use howdah_core::status::{DelayWatch, Detector, OutageWatch};
 use howdah_core::text::Diagnostic;
@@ -48,7 +48,7 @@ const DUE_PAUSE: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub enum LoopEvent {
     Guard(wire::Event),
-    Member(Event),
+    Member(HostEvent),
     /// The installed program is to replace this agent.
     Replace,
 }
@@ -190,10 +190,10 @@ impl ControlLoop {
     }
 
     /// One iteration: the member processes the events and decides, and its requests begin.
-    fn turn(&mut self, mut events: Vec<Event>) {
+    fn turn(&mut self, mut events: Vec<HostEvent>) {
         self.send_sign_of_life();
         if self.applied.has_changed().unwrap_or(false) {
-            events.insert(0, Event::Applied(self.applied.borrow_and_update().state.clone()));
+            events.insert(0, HostEvent::Applied(self.applied.borrow_and_update().state.clone()));
         }
         events.push(self.peer_reports());
         let now = clock::boot();
@@ -219,14 +219,14 @@ impl ControlLoop {
         }
     }
 
-    fn peer_reports(&self) -> Event {
+    fn peer_reports(&self) -> HostEvent {
         let reports = self.context.node.statuses.peers().into_iter().map(|(name, report)| {
             let node_id = report.status.node_id;
             // The member calculates the age from `received_at`.
             let status = report.status.peer_view(Duration::ZERO);
             (name, PeerReport { node_id, received_at: report.at, status })
         });
-        Event::Peers(reports.collect())
+        HostEvent::Peers(reports.collect())
     }
 
     fn carry_out(&mut self, effect: Effect) {
@@ -267,10 +267,10 @@ impl ControlLoop {
 
     /// Returns the event in the form that the state machine requires. An event that does not
     /// concern the state machine is processed here.
-    fn receive(&mut self, event: LoopEvent) -> Option<Event> {
+    fn receive(&mut self, event: LoopEvent) -> Option<HostEvent> {
         let event = match event {
             LoopEvent::Member(event) => {
-                if let Event::Answered { task, .. } = &event {
+                if let HostEvent::Answered { task, .. } = &event {
                     self.requests.remove(task);
                 }
                 return Some(event);
@@ -285,20 +285,20 @@ impl ControlLoop {
             wire::Event::PostmasterExited { pid, status, .. } => {
                 tracing::info!(pid, status, "PostgreSQL has ended");
                 self.record_end_of_server(status);
-                Event::ServerExited { pid }
+                HostEvent::ServerExited { pid }
             }
             wire::Event::DeadlineFired { epoch, new_incarnation, .. } => {
                 tracing::error!(%epoch, "the lease has expired: the guard killed PostgreSQL");
                 if self.member.server().is_some() && !self.must_fail {
                     self.context.node.record_incident(Incident::LeaseExpired, clock::wall());
                 }
-                Event::DeadlineFired { new_incarnation }
+                HostEvent::DeadlineFired { new_incarnation }
             }
             wire::Event::Support(report) => {
                 self.context.metrics.set_suspended(report.is_suspended);
-                Event::Support(report)
+                HostEvent::Support(report)
             }
-            wire::Event::Terminate { fast } => Event::Terminate { fast },
+            wire::Event::Terminate { fast } => HostEvent::Terminate { fast },
             wire::Event::Reload => {
                 tokio::spawn(reload::run(self.context.clone(), None));
                 return None;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use howdah_backup::worker::{new_data, survivor};
 use howdah_core::Command;
-use howdah_core::member::host::{Answer, Event, Request, TaskId};
+use howdah_core::member::host::{Answer, HostEvent, HostRequest, TaskId};
 use howdah_core::text::Diagnostic;
 use howdah_node::{Proposer, clock};
 use howdah_pgdata::failpoint;
@@ -23,7 +23,7 @@ use crate::context::Context;
 use crate::{fetch, hand_over, upgrade};
 
 impl ControlLoop {
-    pub(super) fn begin(&mut self, id: TaskId, request: Request) {
+    pub(super) fn begin(&mut self, id: TaskId, request: HostRequest) {
         let context = self.context.clone();
         let inbox = self.inbox_sender.clone();
         let work = tokio::spawn(async move { carry_out(&context, request).await });
@@ -35,23 +35,23 @@ impl ControlLoop {
                 Err(panicked) => Err(Diagnostic(panicked.to_string())),
             };
             // Fails only if the control loop has ended.
-            let _ = inbox.send(super::LoopEvent::Member(Event::Answered { task: id, result }));
+            let _ = inbox.send(super::LoopEvent::Member(HostEvent::Answered { task: id, result }));
         });
     }
 }
 
-async fn carry_out(context: &Context, request: Request) -> Result<Answer, RequestError> {
+async fn carry_out(context: &Context, request: HostRequest) -> Result<Answer, RequestError> {
     failpoint::of_request(&request, "begun");
     let began = clock::boot();
     let result = run(context, request.clone()).await;
-    if matches!(request, Request::PreparePrimary { .. } | Request::RemoveOldData) {
+    if matches!(request, HostRequest::PreparePrimary { .. } | HostRequest::RemoveOldData) {
         fetch::discard_wal(context).await;
     }
     match &result {
         Ok(_) => failpoint::of_request(&request, "done"),
         Err(why) => log_failure(&request, why),
     }
-    if let (Request::Propose { command, .. }, Ok(_)) = (&request, &result)
+    if let (HostRequest::Propose { command, .. }, Ok(_)) = (&request, &result)
         && matches!(**command, Command::Renew(_))
     {
         context.metrics.renewals.observe(clock::boot().since(began));
@@ -63,73 +63,79 @@ async fn carry_out(context: &Context, request: Request) -> Result<Answer, Reques
     }
 }
 
-async fn run(context: &Context, request: Request) -> Result<Answer, RequestError> {
+async fn run(context: &Context, request: HostRequest) -> Result<Answer, RequestError> {
     let postgres = &context.postgres;
     match request {
-        Request::Save(identity) => postgres.data.save_identity(identity).await?,
-        Request::Arm(arming) => postgres.server.arm(arming).await?,
-        Request::Enforce { epoch, seen, terms } => {
+        HostRequest::Save(identity) => postgres.data.save_identity(identity).await?,
+        HostRequest::Arm(arming) => postgres.server.arm(arming).await?,
+        HostRequest::Enforce { epoch, seen, terms } => {
             postgres.server.enforce(epoch, seen, terms).await?
         }
-        Request::Disarm { epoch, renewals, lease_lost } => {
+        HostRequest::Disarm { epoch, renewals, lease_lost } => {
             postgres.server.disarm(epoch, renewals, lease_lost).await?;
         }
-        Request::Propose { command, limit } => propose(context, *command, limit).await?,
+        HostRequest::Propose { command, limit } => propose(context, *command, limit).await?,
         // If the guard hangs, fail at once instead of after a longer time limit. The task of a promise continues after
         // this failure, and ends the WAL receiver without the guard.
-        Request::FindServer if postgres.server.guard_hangs().await => {
+        HostRequest::FindServer if postgres.server.guard_hangs().await => {
             return Err(RequestError::Unknown("the guard does not answer".into()));
         }
-        Request::FindServer => return Ok(Answer::Server(postgres.server.find_postmaster().await?)),
-        Request::ShutDown { is_urgent } => return shut_down(context, is_urgent).await,
-        Request::Checkpoint => return checkpoint::complete(postgres).await,
-        Request::UnblockReplay => return end_sessions::unblock_replay(postgres).await,
-        Request::Kill => postgres.server.kill().await?,
-        Request::EndWalReceiver { epoch } => {
+        HostRequest::FindServer => {
+            return Ok(Answer::Server(postgres.server.find_postmaster().await?));
+        }
+        HostRequest::ShutDown { is_urgent } => return shut_down(context, is_urgent).await,
+        HostRequest::Checkpoint => return checkpoint::complete(postgres).await,
+        HostRequest::UnblockReplay => return end_sessions::unblock_replay(postgres).await,
+        HostRequest::Kill => postgres.server.kill().await?,
+        HostRequest::EndWalReceiver { epoch } => {
             return promise::end_walreceiver(postgres, epoch).await;
         }
-        Request::FindEnd => return find_end(context).await,
-        Request::ReadHistory(timeline) => {
+        HostRequest::FindEnd => return find_end(context).await,
+        HostRequest::ReadHistory(timeline) => {
             return Ok(Answer::History(history::read_history(&postgres.data_dir(), timeline)?));
         }
-        Request::FetchWal(wanted) => return Box::pin(fetch::wal(context, &wanted)).await,
-        Request::AddWal(wanted) => Box::pin(fetch_wal::add(postgres, &wanted)).await?,
-        Request::FindMissingWal => return find_missing_wal(context).await,
-        Request::Start(start) => return start::start(postgres, start).await,
-        Request::Reload => postgres.server.reload().await?,
-        Request::CompareWal { source, fork } => {
+        HostRequest::FetchWal(wanted) => return Box::pin(fetch::wal(context, &wanted)).await,
+        HostRequest::AddWal(wanted) => Box::pin(fetch_wal::add(postgres, &wanted)).await?,
+        HostRequest::FindMissingWal => return find_missing_wal(context).await,
+        HostRequest::Start(start) => return start::start(postgres, start).await,
+        HostRequest::Reload => postgres.server.reload().await?,
+        HostRequest::CompareWal { source, fork } => {
             return compare_wal::compare(postgres, &source, fork).await;
         }
-        Request::Follow(upstream) => follow::follow(postgres, &upstream).await?,
-        Request::Initdb => new_data::first(&context.backups).await?,
-        Request::PrepareRewind { source, epoch, fork } => {
+        HostRequest::Follow(upstream) => follow::follow(postgres, &upstream).await?,
+        HostRequest::Initdb => new_data::first(&context.backups).await?,
+        HostRequest::PrepareRewind { source, epoch, fork } => {
             rebuild::prepare_rewind(postgres, &source, epoch, fork).await?;
         }
-        Request::Rewind { source, fork } => {
+        HostRequest::Rewind { source, fork } => {
             new_data::rewind(&context.backups, &source, fork).await?
         }
-        Request::Copy { source, epoch } => {
+        HostRequest::Copy { source, epoch } => {
             return new_data::copy(&context.backups, &source, epoch).await;
         }
-        Request::UseCopy { keep_old } => copy::use_copy(postgres, keep_old).await?,
-        Request::BlockClients => return promote::block_clients(postgres).await,
-        Request::Promote { epoch, from, timeline } => {
+        HostRequest::UseCopy { keep_old } => copy::use_copy(postgres, keep_old).await?,
+        HostRequest::BlockClients => return promote::block_clients(postgres).await,
+        HostRequest::Promote { epoch, from, timeline } => {
             return promote::promote(postgres, epoch, from, timeline).await;
         }
-        Request::PreparePrimary { epoch } => admit_clients::prepare(postgres, epoch).await?,
-        Request::SetCommitQuorum { epoch, commits } => {
+        HostRequest::PreparePrimary { epoch } => admit_clients::prepare(postgres, epoch).await?,
+        HostRequest::SetCommitQuorum { epoch, commits } => {
             return sync_standbys::set(postgres, epoch, commits).await;
         }
-        Request::AdmitClients => admit_clients::open(postgres).await?,
-        Request::HandOver { epoch, to, must_stop } => {
+        HostRequest::AdmitClients => admit_clients::open(postgres).await?,
+        HostRequest::HandOver { epoch, to, must_stop } => {
             return hand_over::run(context, epoch, &to, must_stop).await;
         }
-        Request::Upgrade { id, step } => return Box::pin(upgrade::run(context, id, step)).await,
-        Request::Inspect { running } => return postgres.inspect(running).await.map(Answer::Data),
-        Request::ExamineSource(promotion) => {
+        HostRequest::Upgrade { id, step } => {
+            return Box::pin(upgrade::run(context, id, step)).await;
+        }
+        HostRequest::Inspect { running } => {
+            return postgres.inspect(running).await.map(Answer::Data);
+        }
+        HostRequest::ExamineSource(promotion) => {
             return Box::pin(howdah_postgres::source::examine(postgres, promotion)).await;
         }
-        Request::RemoveOldData => copy::remove_old_data(postgres).await?,
+        HostRequest::RemoveOldData => copy::remove_old_data(postgres).await?,
     }
     Ok(Answer::Done)
 }
@@ -169,26 +175,30 @@ async fn propose(context: &Context, command: Command, limit: Duration) -> Result
 
 /// Logs a failed request. If the failure ends a job, the message is only for debugging, because the
 /// control loop logs the failure of the job.
-fn log_failure(request: &Request, why: &RequestError) {
+fn log_failure(request: &HostRequest, why: &RequestError) {
     match request {
-        Request::Propose { command, .. } if matches!(**command, Command::Renew(_)) => {
+        HostRequest::Propose { command, .. } if matches!(**command, Command::Renew(_)) => {
             tracing::warn!(%why, "the lease was not renewed");
         }
-        Request::Propose { command, .. } => tracing::debug!(?command, %why, "proposal rejected"),
-        Request::Arm(_) => tracing::warn!(%why, "the guard did not accept the deadline"),
-        Request::Disarm { .. } => {
+        HostRequest::Propose { command, .. } => {
+            tracing::debug!(?command, %why, "proposal rejected")
+        }
+        HostRequest::Arm(_) => tracing::warn!(%why, "the guard did not accept the deadline"),
+        HostRequest::Disarm { .. } => {
             tracing::warn!(%why, "cannot remove the guard's deadline");
         }
-        Request::EndWalReceiver { .. } => tracing::warn!(
+        HostRequest::EndWalReceiver { .. } => tracing::warn!(
             %why,
             "killing PostgreSQL, because its WAL receiver is not proven to have ended"
         ),
-        Request::RemoveOldData => {
+        HostRequest::RemoveOldData => {
             tracing::warn!(%why, "cannot remove the data that a copy has replaced");
         }
-        Request::FetchWal(_) => tracing::warn!(%why, "cannot fetch the WAL that this member lacks"),
-        Request::Checkpoint => tracing::warn!(%why, "the checkpoint has failed"),
-        Request::Reload => {
+        HostRequest::FetchWal(_) => {
+            tracing::warn!(%why, "cannot fetch the WAL that this member lacks")
+        }
+        HostRequest::Checkpoint => tracing::warn!(%why, "the checkpoint has failed"),
+        HostRequest::Reload => {
             tracing::warn!(%why, "cannot make PostgreSQL read its configuration files");
         }
         other => tracing::debug!(request = ?other, %why, "request failed"),

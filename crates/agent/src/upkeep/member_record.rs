@@ -7,7 +7,9 @@ use howdah_core::cluster::command::{SetSecrets, UpsertMember, UpsertWitness};
 use howdah_core::cluster::sites::SITE;
 use howdah_core::cluster::tags::{NODE, ZONE};
 use howdah_core::status::Detector;
-use howdah_core::{ClusterId, ClusterState, Command, Member, MemberName, Problem, Rejection, Tags};
+use howdah_core::{
+    ClusterId, ClusterState, Command, MemberName, MemberRecord, Problem, Rejection, Tags,
+};
 use howdah_node::{NodeHandle, NotApplied, Proposer, clock, secrets};
 use howdah_postgres::local::LocalPostgres;
 use tokio::sync::watch;
@@ -130,10 +132,10 @@ fn with_findings(
 }
 
 /// What the other members must know about this member, apart from its PostgreSQL.
-fn member_record(node: &NodeHandle, node_id: howdah_core::NodeId) -> Member {
+fn member_record(node: &NodeHandle, node_id: howdah_core::NodeId) -> MemberRecord {
     let config = node.configured();
     let tags = &config.tags;
-    Member {
+    MemberRecord {
         node_id,
         control_address: node.config.raft.self_addr.clone(),
         api_url: format!(
@@ -151,6 +153,6 @@ fn member_record(node: &NodeHandle, node_id: howdah_core::NodeId) -> Member {
             other: tags.written(),
         },
         feature_level: howdah_core::FEATURE_LEVEL,
-        ..Member::default()
+        ..MemberRecord::default()
     }
 }

@@ -9,8 +9,8 @@ use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::cluster::sync::{ElectionQuorum, Standby};
 use howdah_core::status::{ClusterView, MemberStatus, RaftStatus, ReceivedStatus};
 use howdah_core::{
-    BootInstant, Bootstrap, ClusterState, DataId, Epoch, LeaderRecord, LeaseState, Member,
-    MemberName, SyncRecord, SyncState,
+    BootInstant, Bootstrap, ClusterState, DataId, Epoch, LeaderRecord, LeaseState, MemberName,
+    MemberRecord, SyncRecord, SyncState,
 };
 use howdah_rpc::peer::Status;
 use serde_json::Value;
@@ -55,7 +55,8 @@ fn state(member_state: MemberState) -> ClusterState {
         ..ClusterState::default()
     };
     for name in ["n1", "n2"] {
-        let mut member = Member { postgres_address: "10.0.0.1:5432".into(), ..Member::default() };
+        let mut member =
+            MemberRecord { postgres_address: "10.0.0.1:5432".into(), ..MemberRecord::default() };
         member.tags.other.insert("zone".into(), "a".into());
         state.members.insert(name.into(), member);
     }

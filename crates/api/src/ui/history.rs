@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_core::WallTime;
 use howdah_core::message::{duration, precise_duration};
-use howdah_core::report::overview::{Entry, Leadership, Overview};
+use howdah_core::report::overview::{Leadership, Overview, OverviewEntry};
 use maud::{Markup, html};
 
 use super::{facts, time, with_code};
@@ -73,7 +73,7 @@ pub(super) fn leadership(leadership: &Leadership, now: WallTime) -> Markup {
 }
 
 pub(super) fn entries(overview: &Overview) -> Markup {
-    let line = |entry: &Entry| {
+    let line = |entry: &OverviewEntry| {
         html! {
             (with_code(&entry.text))
             @if !entry.by.is_empty() { " " span.user { span.unseen { "by " } (entry.by) } }

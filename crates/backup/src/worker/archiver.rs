@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{Archive, BackupProblem, Progress};
+use howdah_core::cluster::backup::{Archive, ArchiveProgress, BackupProblem};
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, Lsn, Position};
@@ -158,7 +158,7 @@ impl Worker {
         let seen = archive.next;
         let resumed = path.resume(&self.node.state().timelines, archive.next);
         if resumed != seen {
-            return self.advance(epoch, seen, resumed, Progress::ByLeader).await;
+            return self.advance(epoch, seen, resumed, ArchiveProgress::ByLeader).await;
         }
         self.push_histories((archive, path), seen.timeline, histories).await?;
         if self.file_of(seen, path).await?.is_none() && !self.can_catch_up(seen, path).await? {
@@ -207,7 +207,7 @@ impl Worker {
             .map(push)
             .buffered(processes);
         while let Some(segment) = pushed.next().await.transpose()?.flatten() {
-            self.advance(epoch, segment, path.after(segment), Progress::ByLeader).await?;
+            self.advance(epoch, segment, path.after(segment), ArchiveProgress::ByLeader).await?;
             self.report_success();
         }
         Ok(())
@@ -215,7 +215,7 @@ impl Worker {
 
     /// Lets one standby archive a segment. Two that write the same file at the same time can damage it.
     async fn delegate(&self, epoch: Epoch, segment: Position, path: &WalPath) -> Result<()> {
-        self.advance(epoch, segment, segment, Progress::LeaderLacks).await?;
+        self.advance(epoch, segment, segment, ArchiveProgress::LeaderLacks).await?;
         let mut helper = None;
         let mut deadline = Instant::now() + MISSING_LIMIT;
         let is_archived = self.node.until(|view| {
@@ -243,6 +243,6 @@ impl Worker {
         }
         let oldest =
             self.postgres.data.oldest_wal().unwrap_or_default().max(path.after(segment).lsn);
-        self.advance(epoch, segment, path.segment(oldest), Progress::Skipped).await
+        self.advance(epoch, segment, path.segment(oldest), ArchiveProgress::Skipped).await
     }
 }

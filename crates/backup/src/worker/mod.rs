@@ -32,7 +32,7 @@ use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{Archive, BackupCommand, Run};
 use howdah_core::level::V0_2_0;
-use howdah_core::member::host::Event;
+use howdah_core::member::host::HostEvent;
 use howdah_core::status::{BackupFacts, ClusterView, Detector, StoreFacts};
 use howdah_core::{ClusterState, Epoch, Lsn};
 use howdah_node::{NodeHandle, Proposer};
@@ -87,7 +87,7 @@ impl LocalBackups {
     }
 
     /// Starts the background tasks. `notify` passes an event to the member's state machine.
-    pub fn start(&self, notify: impl Fn(Event) + Send + Sync + 'static) -> Result<()> {
+    pub fn start(&self, notify: impl Fn(HostEvent) + Send + Sync + 'static) -> Result<()> {
         let Some(config) = &self.node.config.backup else { return Ok(()) };
         scripts::install(self.node.data_dir())?;
         let notify = Arc::new(notify);
@@ -197,7 +197,7 @@ struct Worker {
     postgres: Arc<LocalPostgres>,
     facts: Arc<Mutex<Option<BackupFacts>>>,
     config: BackupConfig,
-    notify: Arc<dyn Fn(Event) + Send + Sync>,
+    notify: Arc<dyn Fn(HostEvent) + Send + Sync>,
     problems: Arc<problems::OfStores>,
     second: Option<Arc<Worker>>,
     /// Two processes that write the same file can damage it.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{Archive, BackupCommand, Key};
+use howdah_core::cluster::backup::{Archive, BackupCommand, EncryptionKey};
 use howdah_core::level::{V0_3_0, V0_5_0};
 use howdah_core::status::ClusterView;
 use howdah_core::{ClusterState, Epoch, Lsn};
@@ -63,7 +63,7 @@ impl Worker {
             && self.config.key.is_none()
             && self.node.state().backups.key.is_none()
         {
-            propose(&self.node, BackupCommand::SetKey(Key(secrets::password()))).await?;
+            propose(&self.node, BackupCommand::SetKey(EncryptionKey(secrets::password()))).await?;
         }
         let engine = self.engine()?;
         self.require_own_place(&engine).await?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::schedule::ATTEMPTS;
 use howdah_core::cluster::backup::stores::StoreName;
-use howdah_core::cluster::backup::{BACKUP, BackupProblem, Done, Ended, Task};
+use howdah_core::cluster::backup::{BACKUP, BackupProblem, Done, Ended, StoreTask};
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, MemberName, Problem};
@@ -112,7 +112,7 @@ impl Worker {
                     && match other {
                         BackupProblem::NotArchiving { .. } => true,
                         BackupProblem::SlowDrill { .. }
-                        | BackupProblem::Failed { task: Task::Expire, .. } => false,
+                        | BackupProblem::Failed { task: StoreTask::Expire, .. } => false,
                         _ => !concerns_wal,
                     }
             });
@@ -129,7 +129,7 @@ impl Worker {
     fn report_tasks(&self, view: &ClusterView<'_>) {
         let state = view.state;
         let destination = &self.config.destination;
-        let results = |task: &Task| state.backups.results_in(destination, task);
+        let results = |task: &StoreTask| state.backups.results_in(destination, task);
         let of_leader = |detector, find: &dyn Fn() -> Option<BackupProblem>| {
             self.report(detector, own_epoch(view).and_then(|_| find()))
         };
@@ -137,10 +137,10 @@ impl Worker {
             let gap = self.own_archive(state)?.gap.map(BackupProblem::Gap);
             failed(results(&BACKUP)).or(gap).or_else(|| self.overdue(state))
         });
-        of_leader(Detector::Verification, &|| failed(results(&Task::Verify)));
+        of_leader(Detector::Verification, &|| failed(results(&StoreTask::Verify)));
         of_leader(Detector::Expiry, &|| self.failed_expiry(state));
         of_leader(Detector::Drill, &|| {
-            failed(results(&Task::Drill)).or_else(|| slow_drill(results(&Task::Drill)))
+            failed(results(&StoreTask::Drill)).or_else(|| slow_drill(results(&StoreTask::Drill)))
         });
         of_leader(Detector::StoreLag, &|| {
             let archive =
@@ -155,9 +155,9 @@ impl Worker {
 
     /// Each backup is followed by an expiry, which is recorded only if it fails.
     pub(super) fn failed_expiry(&self, state: &ClusterState) -> Option<BackupProblem> {
-        let results = |task: &Task| state.backups.results_in(&self.config.destination, task);
+        let results = |task: &StoreTask| state.backups.results_in(&self.config.destination, task);
         let backup = results(&BACKUP).find(|ended| ended.result.is_ok()).map(|ended| ended.run.id);
-        failed(results(&Task::Expire).take_while(|ended| Some(ended.run.id) > backup))
+        failed(results(&StoreTask::Expire).take_while(|ended| Some(ended.run.id) > backup))
     }
 
     /// Whether a member is known to lack this store in its configuration.
@@ -187,7 +187,8 @@ impl Worker {
 fn failed<'a>(results: impl Iterator<Item = &'a Ended>) -> Option<BackupProblem> {
     let mut failures = results.take_while(|ended| ended.result.is_err());
     let is_repeated = |ended: &Ended| {
-        matches!(ended.run.task, Task::Backup { .. }) && (1..ATTEMPTS).contains(&ended.run.attempt)
+        matches!(ended.run.task, StoreTask::Backup { .. })
+            && (1..ATTEMPTS).contains(&ended.run.attempt)
     };
     let last = failures.find(|ended| !is_repeated(ended))?;
     Some(BackupProblem::Failed { task: last.run.task.clone(), cause: last.result.clone().err()? })

@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 
-use howdah_core::cluster::backup::{Progress, RestorePlan, Run, Task};
-use howdah_core::member::host::Event;
+use howdah_core::cluster::backup::{ArchiveProgress, RestorePlan, Run, StoreTask};
+use howdah_core::member::host::HostEvent;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, Timeline};
@@ -32,7 +32,7 @@ impl Worker {
                     self.recover(site, (run, plan), other, timeline).await
                 }
                 RestoreAction::Replace { keep_old } => {
-                    (self.notify)(Event::RestoreReady { keep_old });
+                    (self.notify)(HostEvent::RestoreReady { keep_old });
                     Ok(RestoreAnswer::Recovered { keep_old })
                 }
                 RestoreAction::ReadFork(timeline) => self.read_fork(timeline),
@@ -120,7 +120,8 @@ impl Worker {
                 return Ok(());
             };
             self.engine()?.push(&file.path).await?;
-            self.advance(run.epoch, archive.next, path.after(segment), Progress::ByLeader).await?;
+            self.advance(run.epoch, archive.next, path.after(segment), ArchiveProgress::ByLeader)
+                .await?;
         }
     }
 
@@ -131,7 +132,7 @@ impl Worker {
     /// During a restore, gives the last WAL to the store that is not being read. The restore does not wait for this.
     pub(super) async fn complete_other_archive(&self, run: &Run) -> Infallible {
         if let Some(other) =
-            self.store_not_used_by(run).filter(|_| matches!(run.task, Task::Restore(_)))
+            self.store_not_used_by(run).filter(|_| matches!(run.task, StoreTask::Restore(_)))
         {
             // The recovery reports progress when the servers have stopped, and its own store is complete.
             self.node

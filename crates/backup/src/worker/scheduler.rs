@@ -1,9 +1,9 @@
 //! The leader begins the scheduled tasks, and ends those whose runner has disappeared.
 
 use howdah_config::sections::backup::{BackupConfig, Schedule};
-use howdah_core::cluster::activity::Request;
-use howdah_core::cluster::backup::schedule::{self, Slots, Standby};
-use howdah_core::cluster::backup::{BackupCommand, Run, Task};
+use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::backup::schedule::{self, RunnerCandidate, Slots};
+use howdah_core::cluster::backup::{BackupCommand, Run, StoreTask};
 use howdah_core::status::{BackupFacts, ClusterView};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, MemberName, WallTime};
@@ -43,13 +43,13 @@ pub fn choose_runner(
     view: &ClusterView<'_>,
     config: &BackupConfig,
     has_tls: bool,
-    (task, attempt): (&Task, u32),
+    (task, attempt): (&StoreTask, u32),
 ) -> Option<MemberName> {
     let leader = view.leader()?;
     let end = view.leader_lsn()?;
     // The runner of a backup connects to the leader with its certificate.
     let needs_leader = !(config.prefers_standby && has_tls);
-    let is_backup = matches!(task, Task::Backup { .. });
+    let is_backup = matches!(task, StoreTask::Backup { .. });
     let all = view.backup_facts();
     let of_leader = all.get(leader).cloned();
     let standbys = all.into_iter().filter_map(|(name, facts)| {
@@ -65,7 +65,11 @@ pub fn choose_runner(
                 && (needs_leader
                     || why_standby_cannot_back_up(config, (&name, &facts), of_leader.as_ref())
                         .is_some()));
-        is_able.then(|| Standby { is_synchronous: view.is_sync_standby(&name), lag_bytes, name })
+        is_able.then(|| RunnerCandidate {
+            is_synchronous: view.is_sync_standby(&name),
+            lag_bytes,
+            name,
+        })
     });
     Some(schedule::runner(view.state, standbys.collect(), leader, attempt))
 }
@@ -125,8 +129,8 @@ impl Worker {
     fn due_run(&self, view: &ClusterView<'_>, epoch: Epoch) -> Option<Run> {
         let backups = &view.state.backups;
         let at = clock::wall();
-        let is_permitted =
-            view.state.permits(Request::Unattended) && view.state.permits(Request::Backup);
+        let is_permitted = view.state.permits(ActivityRequest::Unattended)
+            && view.state.permits(ActivityRequest::Backup);
         let open = self
             .stores()
             .filter_map(|store| Some((store.own_archive(view.state)?, store.slots(view, at))));

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{Archive, BackupCommand, Progress};
+use howdah_core::cluster::backup::{Archive, ArchiveProgress, BackupCommand};
 use howdah_core::{Epoch, Position, Timeline};
 use howdah_node::clock;
 use howdah_pgdata::files::{self, IoContext as _};
@@ -195,7 +195,7 @@ impl Worker {
         epoch: Epoch,
         seen: Position,
         next: Position,
-        how: Progress,
+        how: ArchiveProgress,
     ) -> Result<()> {
         let store = self.node.state().store_for_log(&self.config.destination);
         propose(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use howdah_core::MemberName;
-use howdah_core::cluster::backup::Task;
+use howdah_core::cluster::backup::StoreTask;
 use howdah_core::status::ClusterView;
 use howdah_rpc::access::Access;
 use tokio::time::sleep;
@@ -72,7 +72,7 @@ impl Worker {
             .backups
             .running
             .as_ref()
-            .filter(|run| matches!(run.task, Task::Backup { .. }));
+            .filter(|run| matches!(run.task, StoreTask::Backup { .. }));
         let runner = run.filter(|_| view.leader() == Some(view.me)).map(|run| &run.runner);
         let is_host = self.config.stores().any(|store| store.host() == Some(view.me));
         let members = view

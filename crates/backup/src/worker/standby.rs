@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::backup::{Progress, Task};
+use howdah_core::cluster::backup::{ArchiveProgress, StoreTask};
 use howdah_core::{Lsn, Position, Timeline};
 use howdah_os::volume::free_bytes;
 use howdah_pgdata::data::layout::tablespace_links;
@@ -60,7 +60,7 @@ impl Worker {
                 // It describes the WAL of another major version.
                 howdah_pgdata::files::remove_if_there(&history)?;
             }
-            if state.backups.running.as_ref().is_some_and(|run| run.task == Task::Discard) {
+            if state.backups.running.as_ref().is_some_and(|run| run.task == StoreTask::Discard) {
                 swap::remove_kept_data(&data_dir)?;
             }
             let tablespaces = tablespace_links(&data_dir)?;
@@ -113,6 +113,6 @@ impl Worker {
         }
         let Some(file) = self.outgoing(segment, &path).await? else { return Ok(()) };
         self.engine()?.push(&file.path).await?;
-        self.advance(state.epoch(), segment, next, Progress::LeaderLacks).await
+        self.advance(state.epoch(), segment, next, ArchiveProgress::LeaderLacks).await
     }
 }

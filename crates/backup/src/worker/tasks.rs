@@ -3,7 +3,7 @@
 use howdah_core::WallTime;
 use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw};
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{BackupCommand, Done, Run, Target, Task};
+use howdah_core::cluster::backup::{BackupCommand, Done, Run, StoreTask, Target};
 use howdah_core::status::ClusterView;
 use howdah_core::text::Diagnostic;
 use howdah_node::clock;
@@ -57,7 +57,7 @@ impl Worker {
             {
                 tracing::debug!(%why, "cannot record the failure of an expiry");
             }
-            if matches!(run.task, Task::Restore(_)) {
+            if matches!(run.task, StoreTask::Restore(_)) {
                 self.remove_unused_restore().await;
             }
         }
@@ -84,8 +84,15 @@ impl Worker {
         let at = clock::wall();
         let id = state.backups.begun.saturating_add(1);
         let epoch = state.epoch();
-        let run =
-            Run { id, task: Task::Expire, epoch, at, slot: None, attempt: 0, ..backup.clone() };
+        let run = Run {
+            id,
+            task: StoreTask::Expire,
+            epoch,
+            at,
+            slot: None,
+            attempt: 0,
+            ..backup.clone()
+        };
         propose(&self.node, BackupCommand::Begin(run)).await?;
         let result = Err(Diagnostic(cause.0));
         propose(&self.node, BackupCommand::End { id, result, recoverable_since: None, at }).await
@@ -100,12 +107,13 @@ impl Worker {
         let since = &mut findings.recoverable_since;
         let engine = self.engine()?;
         // A drill that hangs would block the backups of both stores.
-        let engine = &if run.task == Task::Drill { engine.with_stall_limit(STALL) } else { engine };
+        let engine =
+            &if run.task == StoreTask::Drill { engine.with_stall_limit(STALL) } else { engine };
         let meter =
             Meter::new(|progress| self.publish(|facts| facts.progress = Some((run.id, progress))));
         let site = &self.site(engine, &meter);
         match &run.task {
-            Task::Backup { full } => {
+            StoreTask::Backup { full } => {
                 let done = Box::pin(self.back_up(engine, (run, *full), &meter)).await?;
                 if let Err(why) = self.expire(engine, since).await {
                     tracing::warn!(%why, "cannot remove expired backups");
@@ -113,11 +121,13 @@ impl Worker {
                 }
                 Ok(done)
             }
-            Task::Expire => self.expire(engine, since).await,
-            Task::Verify => self.verify(engine, since).await,
-            Task::Drill => Box::pin(self.drill(site)).await,
-            Task::Restore(plan) => match Box::pin(self.restore(site, (run, plan), other)).await {},
-            Task::Discard => {
+            StoreTask::Expire => self.expire(engine, since).await,
+            StoreTask::Verify => self.verify(engine, since).await,
+            StoreTask::Drill => Box::pin(self.drill(site)).await,
+            StoreTask::Restore(plan) => {
+                match Box::pin(self.restore(site, (run, plan), other)).await {}
+            }
+            StoreTask::Discard => {
                 self.node
                     .until(|view| {
                         view.backup_facts()

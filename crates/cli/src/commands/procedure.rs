@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::activity::sequence::{Sequence, Step};
+use howdah_core::cluster::activity::sequence::{Sequence, SequenceStep};
 use howdah_core::progress::{Ending, Progress};
 use howdah_core::report::ClusterReport;
 use howdah_core::text::list;
@@ -71,7 +71,7 @@ struct Watch<'a> {
 impl Watch<'_> {
     async fn print_step(&mut self, format: Format, index: usize) -> Result<u8, Failure> {
         let mut printer = Printer::new(format, false);
-        let has_begun = |step: &Step| step.start.is_some() || step.result.is_some();
+        let has_begun = |step: &SequenceStep| step.start.is_some() || step.result.is_some();
         if let Some(announcement) = self.wait_for(index, has_begun).await?.announcement() {
             printer.add(&Progress::Step(announcement).into())?;
         }
@@ -86,8 +86,8 @@ impl Watch<'_> {
     async fn wait_for(
         &mut self,
         index: usize,
-        condition: impl Fn(&Step) -> bool,
-    ) -> Result<Step, Failure> {
+        condition: impl Fn(&SequenceStep) -> bool,
+    ) -> Result<SequenceStep, Failure> {
         let mut heard = Instant::now();
         loop {
             if let Some(step) = self.sequence.steps.get(index).filter(|step| condition(step)) {

@@ -5,7 +5,9 @@ mod by_client;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::activity::sequence::{
+    Sequence, SequenceKind, SequenceStep, SequenceTask,
+};
 use howdah_core::level::V0_4_0;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberState, RestartConditions, RestartOrder};
@@ -79,10 +81,11 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         true => agent_restarts(&reached.status, args)?,
         false => server_restarts(&reached.status, args)?,
     };
-    let leader_hands_over =
-        |step: &Step| step.task == Task::HandOver && reached.status.is_leader(step.member.as_str());
-    let leader_restarts = |step: &Step| {
-        matches!(step.task, Task::RestartPostgres { .. })
+    let leader_hands_over = |step: &SequenceStep| {
+        step.task == SequenceTask::HandOver && reached.status.is_leader(step.member.as_str())
+    };
+    let leader_restarts = |step: &SequenceStep| {
+        matches!(step.task, SequenceTask::RestartPostgres { .. })
             && reached.status.is_leader(step.member.as_str())
     };
     if sequence.steps.iter().any(leader_hands_over) {
@@ -154,10 +157,10 @@ fn agent_restarts(
         list(members.iter().map(|member| &member.name))
     );
     let step = |member: &MemberReport| {
-        Step::new(&member.name, Task::RestartAgent { was_ready: member.is_ready })
+        SequenceStep::new(&member.name, SequenceTask::RestartAgent { was_ready: member.is_ready })
     };
     let steps = members.into_iter().map(step).collect();
-    Ok((Sequence::after(status.sequence.as_ref(), Kind::AgentRestart, steps), question))
+    Ok((Sequence::after(status.sequence.as_ref(), SequenceKind::AgentRestart, steps), question))
 }
 
 /// The steps, and the question with which the operator confirms them.
@@ -171,16 +174,16 @@ fn server_restarts(
     }
     // With these options, a server is skipped if it has restarted for another reason, such as a switchover.
     let is_conditional = args.pending || !args.pg_version.is_empty();
-    let restart = |name: &MemberName| Task::RestartPostgres {
+    let restart = |name: &MemberName| SequenceTask::RestartPostgres {
         timeout_ms: args.timeout.map_or(0, millis),
         only: order.outdated_server(&status.members, name).filter(|_| is_conditional),
     };
-    let kind = if args.rolling { Kind::RollingRestart } else { Kind::Restart };
+    let kind = if args.rolling { SequenceKind::RollingRestart } else { SequenceKind::Restart };
     let mut steps = order.steps(&status.members, kind, restart);
     if let Some(leader) = status.leader.as_ref().filter(|_| args.switch_back)
-        && steps.contains(&Step::new(leader, Task::HandOver))
+        && steps.contains(&SequenceStep::new(leader, SequenceTask::HandOver))
     {
-        steps.push(Step::new(leader, Task::TakeOver));
+        steps.push(SequenceStep::new(leader, SequenceTask::TakeOver));
     }
     let warning = order
         .members

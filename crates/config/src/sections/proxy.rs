@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use howdah_core::options::proxy::{Kind, Limits, Network, Options, PrimaryReads};
+use howdah_core::options::proxy::{Limits, Network, Options, PortKind, PrimaryReads};
 
 use crate::schema::reader::{Section, defaults};
 
 /// Configuration of the proxy. A port that is not configured is closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxyConfig {
-    pub listen: BTreeMap<Kind, SocketAddr>,
+    pub listen: BTreeMap<PortKind, SocketAddr>,
     pub limits: Limits,
     /// The networks from which clients may connect. Empty: all.
     pub allowlist: Vec<Network>,
@@ -52,7 +52,8 @@ pub(crate) fn read(top: &Section<'_>) -> ProxyConfig {
         section.resolved(key, "off");
         section.get::<SocketAddr>(key)
     };
-    let ports = [(Kind::Write, "read_write"), (Kind::Read, "read_only"), (Kind::Any, "any")];
+    let ports =
+        [(PortKind::Write, "read_write"), (PortKind::Read, "read_only"), (PortKind::Any, "any")];
     let idle_timeout = section.get::<Duration>("idle_timeout").filter(|limit| !limit.is_zero());
     if idle_timeout.is_none() {
         section.resolved("idle_timeout", "off");

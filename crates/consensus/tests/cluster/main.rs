@@ -29,7 +29,7 @@ fn start_all(members: &mut [Member]) {
 }
 
 fn upsert(name: &str, node_id: NodeId) -> Command {
-    let member = howdah_core::Member { node_id, ..howdah_core::Member::default() };
+    let member = howdah_core::MemberRecord { node_id, ..howdah_core::MemberRecord::default() };
     Command::from(UpsertMember { name: name.into(), member, at: WallTime(1) })
 }
 
@@ -320,7 +320,7 @@ fn a_raft_leader_and_one_follower_are_no_majority_of_five() {
     let first = leader(&members);
     for member in &members {
         let (node_id, control_address) = (member.status().node_id, member.address.clone());
-        let record = howdah_core::Member { node_id, control_address, ..Default::default() };
+        let record = howdah_core::MemberRecord { node_id, control_address, ..Default::default() };
         let (name, at) = (member.name.as_str().into(), WallTime(1));
         members[first].propose(Command::from(UpsertMember { name, member: record, at }));
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::election::protection::Protection;
-use crate::cluster::{Bootstrap, ClusterState, Member};
+use crate::cluster::{Bootstrap, ClusterState, MemberRecord};
 use crate::ids::{MemberName, NodeId};
 use crate::level::levels;
 use crate::safety_rules::safety_rules;
@@ -16,7 +16,7 @@ use crate::text::Diagnostic;
 #[serde(default)]
 pub struct Membership {
     /// The members without PostgreSQL.
-    pub witnesses: BTreeMap<MemberName, Member>,
+    pub witnesses: BTreeMap<MemberName, MemberRecord>,
     /// These members are removed as soon as the cluster no longer needs them.
     pub leaving: BTreeSet<MemberName>,
     /// The certificate of a removed member remains valid, so its name is refused until an operator adds it again.
@@ -33,12 +33,12 @@ impl Membership {
 
 impl ClusterState {
     /// The members with PostgreSQL, and then the witnesses.
-    pub fn all_members(&self) -> impl Iterator<Item = (&MemberName, &Member)> + Clone {
+    pub fn all_members(&self) -> impl Iterator<Item = (&MemberName, &MemberRecord)> + Clone {
         self.members.iter().chain(&self.membership.witnesses)
     }
 
     /// The record of a member with PostgreSQL, or of a witness.
-    pub fn any_member(&self, name: &MemberName) -> Option<&Member> {
+    pub fn any_member(&self, name: &MemberName) -> Option<&MemberRecord> {
         self.members.get(name).or_else(|| self.membership.witnesses.get(name))
     }
 

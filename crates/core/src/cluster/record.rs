@@ -18,7 +18,7 @@ use crate::level::{V0_3_0, levels};
 /// A member as it announced itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub struct MemberRecord {
     pub node_id: NodeId,
     /// HOST:PORT of its gRPC services.
     pub control_address: String,

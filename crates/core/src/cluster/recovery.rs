@@ -47,7 +47,7 @@ pub struct Recovery {
     /// See [`Succession::founders`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub founders: Vec<Founder>,
-    /// See [`Plan::archived`].
+    /// See [`RecoveryPlan::archived`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archived: Option<Position>,
     /// The highest timeline number that the lost members may have used.
@@ -67,7 +67,7 @@ pub struct Survivor {
 
 /// What an operator has requested, and who has answered.
 #[derive(Clone, Debug, Default)]
-pub struct Plan {
+pub struct RecoveryPlan {
     pub survivors: Vec<Survivor>,
     pub lost: BTreeSet<MemberName>,
     /// The operator guarantees that the leader's PostgreSQL is stopped.
@@ -89,7 +89,7 @@ pub enum Loss {
     NotReceivedBy(BTreeSet<MemberName>),
 }
 
-impl Plan {
+impl RecoveryPlan {
     /// Those on which the recovery relies.
     fn survivors(&self) -> impl Iterator<Item = &Survivor> {
         self.survivors
@@ -237,7 +237,7 @@ impl ClusterState {
     /// The first state of a group that continues with the survivors' data. An election follows when all survivors have
     /// joined, and every lease of the old group has expired.
     #[must_use]
-    pub fn recovered(&self, plan: &Plan, group: &NewGroup) -> Self {
+    pub fn recovered(&self, plan: &RecoveryPlan, group: &NewGroup) -> Self {
         let knew_of_pause = plan.holder_is_stopped || self.paused() || self.pause_wanted;
         // The last lease may have been renewed once more than the survivors know.
         let last_lease = self.last_renewal.map_or(group.now, |at| at + self.settings.ttl());

@@ -247,7 +247,7 @@ impl ClusterState {
 mod tests {
     use super::*;
     use crate::cluster::command::UpsertMember;
-    use crate::cluster::{Member, Outcome};
+    use crate::cluster::{MemberRecord, Outcome};
     use crate::ids::WallTime;
     use crate::level::V0_3_0;
 
@@ -257,7 +257,7 @@ mod tests {
 
     fn cluster(members: &[(&str, &str)]) -> ClusterState {
         let member = |(name, site): &(&str, &str)| {
-            ((*name).into(), Member { tags: at(site), ..Member::default() })
+            ((*name).into(), MemberRecord { tags: at(site), ..MemberRecord::default() })
         };
         ClusterState {
             feature_level: V0_4_0,
@@ -269,7 +269,7 @@ mod tests {
     /// Registers members of this feature level, each with its tag.
     fn register(state: &mut ClusterState, feature_level: u32, members: &[(&str, &str)]) {
         for (name, site) in members {
-            let member = Member { tags: at(site), feature_level, ..Member::default() };
+            let member = MemberRecord { tags: at(site), feature_level, ..MemberRecord::default() };
             let command = UpsertMember { name: (*name).into(), member, at: WallTime(0) };
             assert_eq!(state.apply(1, command.into()), Outcome::Applied);
         }

@@ -26,7 +26,8 @@ use crate::cluster::sync::{ElectionQuorum, Standby};
 use crate::cluster::upgrade::Upgrades;
 use crate::cluster::{
     Audit, Bootstrap, Change, Election, Event, EventDetail, FailoverRequest, LeaderRecord,
-    LeaseState, LogPosition, Member, Secrets, Settings, Switchover, Timelines, Token, Transfer,
+    LeaseState, LogPosition, MemberRecord, Secrets, Settings, Switchover, Timelines, Token,
+    Transfer,
 };
 use crate::ids::{ClusterId, Epoch, MemberName, NodeId, WallTime};
 use crate::safety_rules::safety_rules;
@@ -112,7 +113,7 @@ pub struct ClusterState {
     pub own_hba_replaces: bool,
     pub secrets: Option<Secrets>,
     /// The members with PostgreSQL.
-    pub members: BTreeMap<MemberName, Member>,
+    pub members: BTreeMap<MemberName, MemberRecord>,
     #[serde(skip_serializing_if = "Membership::is_empty")]
     pub membership: Membership,
     /// How this Raft group has replaced an earlier one.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::cluster::ClusterState;
-use crate::cluster::Member;
+use crate::cluster::MemberRecord;
 use crate::cluster::command::{Command, RecordVoters, RemoveMember, RetireNode};
 use crate::ids::{MemberName, NodeId, WallTime};
 use crate::level::{V0_1_0, V0_3_0};
@@ -39,7 +39,7 @@ pub struct Node {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum VoterStep {
     /// All other nodes stay in the group without a vote.
     SetVoters(BTreeSet<NodeId>),
     /// The Raft leader is to lose its vote, so this voter takes over first.
@@ -55,7 +55,7 @@ pub fn voters_for(nodes: usize) -> usize {
 }
 
 /// The next step of the Raft leader `leader`; `None` if there is nothing to do now.
-pub fn next_step(state: &ClusterState, nodes: &[Node], leader: NodeId) -> Option<Step> {
+pub fn next_step(state: &ClusterState, nodes: &[Node], leader: NodeId) -> Option<VoterStep> {
     let group = Group { state, nodes, leader };
     let change = group.retire_node().or_else(|| group.change_voters());
     change.or_else(|| group.drop_node()).or_else(|| group.command())
@@ -91,7 +91,7 @@ pub fn forecast(
     state: &ClusterState,
     facts: impl Fn(&MemberName) -> (bool, bool),
 ) -> Vec<MemberName> {
-    let node = |(member, record): (&MemberName, &Member)| {
+    let node = |(member, record): (&MemberName, &MemberRecord)| {
         let (votes, responds) = facts(member);
         let contact = if responds {
             Contact::Responds(STEADY_AFTER)
@@ -130,13 +130,13 @@ impl<'a> Group<'a> {
     }
 
     /// A new node can join just before its member is removed.
-    fn retire_node(&self) -> Option<Step> {
+    fn retire_node(&self) -> Option<VoterStep> {
         let is_left = |node: &&Node| self.state.membership.removed.contains(&node.member);
         let node_id = self.nodes.iter().filter(is_left).find(|node| !self.is_retired(node))?.id;
-        Some(Step::Propose(Box::new(RetireNode { node_id }.into())))
+        Some(VoterStep::Propose(Box::new(RetireNode { node_id }.into())))
     }
 
-    fn change_voters(&self) -> Option<Step> {
+    fn change_voters(&self) -> Option<VoterStep> {
         let wanted = self.wanted();
         let responding = wanted.iter().filter(|node| node.responds());
         let keeps_majority = responding.clone().count() * 2 > wanted.len();
@@ -147,11 +147,11 @@ impl<'a> Group<'a> {
             return None;
         }
         if after.contains(&self.leader) {
-            return Some(Step::SetVoters(after));
+            return Some(VoterStep::SetVoters(after));
         }
         Some(match responding.filter(|node| node.votes).max_by_key(|node| node.has_log) {
-            Some(successor) => Step::HandOver(successor.id),
-            None => Step::SetVoters(&after | &BTreeSet::from([self.leader])),
+            Some(successor) => VoterStep::HandOver(successor.id),
+            None => VoterStep::SetVoters(&after | &BTreeSet::from([self.leader])),
         })
     }
 
@@ -273,21 +273,21 @@ impl<'a> Group<'a> {
         }
     }
 
-    fn drop_node(&self) -> Option<Step> {
+    fn drop_node(&self) -> Option<VoterStep> {
         let mut retired = self.nodes.iter().filter(|node| self.is_retired(node));
-        retired.find(|node| !node.votes).map(|node| Step::DropNode(node.id))
+        retired.find(|node| !node.votes).map(|node| VoterStep::DropNode(node.id))
     }
 
-    fn command(&self) -> Option<Step> {
+    fn command(&self) -> Option<VoterStep> {
         let state = self.state;
         let at = WallTime::default();
         let voters: BTreeSet<MemberName> = self.voters().map(|node| node.member.clone()).collect();
         if state.feature_level >= V0_3_0 && voters != state.membership.voters {
-            return Some(Step::Propose(Box::new(RecordVoters { voters, at }.into())));
+            return Some(VoterStep::Propose(Box::new(RecordVoters { voters, at }.into())));
         }
         let may_go = |name: &&MemberName| !voters.contains(*name) && !state.must_keep(name);
         let member = state.membership.leaving.iter().find(may_go)?.clone();
-        Some(Step::Propose(Box::new(RemoveMember { member, at }.into())))
+        Some(VoterStep::Propose(Box::new(RemoveMember { member, at }.into())))
     }
 }
 

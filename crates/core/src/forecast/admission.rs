@@ -1,8 +1,8 @@
 //! What the running activities say to a request, as an error or as the lines of a dry run.
 
 use super::preconditions::check;
-use super::{Check, Found, Precondition};
-use crate::cluster::activity::{Activity, Answer, Request};
+use super::{Check, CheckDetail, Precondition};
+use crate::cluster::activity::{Activity, ActivityRequest, Ruling};
 use crate::cluster::operation::Unhealthy;
 use crate::cluster::standby_cluster::StandbyRefusal;
 use crate::cluster::{ClusterState, OperationError};
@@ -12,7 +12,7 @@ use crate::text::Diagnostic;
 impl ClusterState {
     /// # Errors
     /// The refusal of the first activity that does not permit the request.
-    pub fn admit(&self, request: Request) -> Result<(), OperationError> {
+    pub fn admit(&self, request: ActivityRequest) -> Result<(), OperationError> {
         self.activities()
             .find(|activity| activity.refuses(request))
             .map_or(Ok(()), |activity| Err(error(&activity, request)))
@@ -20,21 +20,29 @@ impl ClusterState {
 
     /// One check for each activity that refuses the request, or that the request would cancel. The preconditions in `listed`
     /// appear even if they are met.
-    pub fn admission_checks(&self, request: Request, listed: &[Precondition]) -> Vec<Check> {
+    pub fn admission_checks(
+        &self,
+        request: ActivityRequest,
+        listed: &[Precondition],
+    ) -> Vec<Check> {
         let of_activity = |activity: Activity| match activity.answer(request) {
-            Answer::Refuse { .. } => {
+            Ruling::Refuse { .. } => {
                 let unmet = Some(error(&activity, request));
-                Some(check(precondition(&activity), Found::Conflict(activity.rejection()), unmet))
+                Some(check(
+                    precondition(&activity),
+                    CheckDetail::Conflict(activity.rejection()),
+                    unmet,
+                ))
             }
-            Answer::Cancel if self.feature_level >= V0_5_0 => {
-                Some(check(Precondition::RunningWork, Found::Cancelled(activity), None))
+            Ruling::Cancel if self.feature_level >= V0_5_0 => {
+                Some(check(Precondition::RunningWork, CheckDetail::Cancelled(activity), None))
             }
-            Answer::Allow | Answer::Replace | Answer::Cancel => None,
+            Ruling::Allow | Ruling::Replace | Ruling::Cancel => None,
         };
         let found: Vec<Check> = self.activities().filter_map(of_activity).collect();
         let met =
             listed.iter().filter(|listed| found.iter().all(|check| check.precondition != **listed));
-        met.map(|precondition| check(*precondition, Found::Nothing, None))
+        met.map(|precondition| check(*precondition, CheckDetail::Nothing, None))
             .chain(found.clone())
             .collect()
     }
@@ -50,8 +58,10 @@ fn precondition(activity: &Activity) -> Precondition {
 }
 
 /// Programs compare the codes of errors, so some pairs keep another error than that of the log.
-fn error(activity: &Activity, request: Request) -> OperationError {
-    use {Activity as A, OperationError as E, Request as R};
+fn error(activity: &Activity, request: ActivityRequest) -> OperationError {
+    use Activity as A;
+    use ActivityRequest as R;
+    use OperationError as E;
     match (activity.clone(), request) {
         (A::StandbyCluster, _) => E::StandbyCluster(StandbyRefusal::NeedsPrimary),
         (A::Maintenance, R::Unattended) => E::InMaintenanceMode,

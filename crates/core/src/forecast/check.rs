@@ -13,7 +13,7 @@ pub struct Check {
     pub precondition: Precondition,
     /// Why it is not met; `None` if it is met.
     pub unmet: Option<OperationError>,
-    pub found: Found,
+    pub found: CheckDetail,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ pub enum Precondition {
 
 /// What a check found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum CheckDetail {
     Nothing,
     Voters {
         reachable: usize,

@@ -1,7 +1,7 @@
 //! What a dry run says about a candidate that would serve the application worse than the leader, or differently.
 
 use super::preconditions::{check, not_ready};
-use super::{Check, Found, Precondition};
+use super::{Check, CheckDetail, Precondition};
 use crate::cluster::{Ineligible, Unfit};
 use crate::ids::MemberName;
 use crate::status::ClusterView;
@@ -25,11 +25,15 @@ impl ClusterView<'_> {
 
     fn unfit_for(&self, member: &MemberName, reason: Unfit) -> Check {
         let names = self.state.unfit_names(member, reason).into_iter().map(str::to_owned).collect();
-        check(Precondition::Fitness, Found::Unfit { member: member.clone(), reason, names }, None)
+        check(
+            Precondition::Fitness,
+            CheckDetail::Unfit { member: member.clone(), reason, names },
+            None,
+        )
     }
 
     pub(super) fn other_settings(&self, candidate: &MemberName) -> Option<Check> {
-        let found = Found::OtherSettings(self.setting_differences(candidate)?);
+        let found = CheckDetail::OtherSettings(self.setting_differences(candidate)?);
         Some(check(Precondition::SameSettings, found, None))
     }
 

@@ -10,7 +10,7 @@ mod sites;
 mod standby_cluster;
 mod takeover;
 
-pub use check::{Check, Found, PossibleLoss, Precondition};
+pub use check::{Check, CheckDetail, PossibleLoss, Precondition};
 pub use preconditions::{first_unmet, uncopied_slots};
 pub use prospect::{Prospect, SiteProspect, Takeover};
 pub use takeover::Obstacle;

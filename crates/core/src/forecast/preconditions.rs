@@ -1,8 +1,8 @@
 //! The preconditions of a switchover, a failover and a drill, as `--dry-run` lists them.
 
-use super::{Check, Found, PossibleLoss, Precondition};
-use crate::cluster::activity::Request;
-use crate::cluster::backup::Task;
+use super::{Check, CheckDetail, PossibleLoss, Precondition};
+use crate::cluster::activity::ActivityRequest;
+use crate::cluster::backup::StoreTask;
 use crate::cluster::election::eligibility::{
     Evidence, Ineligible, Requirement, backlog_steps, is_nearly_ready, preferred_candidate,
 };
@@ -17,7 +17,7 @@ const SLOW_SYNC_MS: u64 = 1000;
 
 pub(super) fn check(
     precondition: Precondition,
-    found: Found,
+    found: CheckDetail,
     unmet: Option<OperationError>,
 ) -> Check {
     Check { precondition, unmet, found }
@@ -30,7 +30,7 @@ pub fn first_unmet(checks: &[Check]) -> Option<OperationError> {
 /// The logical slots that the candidate has not copied yet.
 pub fn uncopied_slots(checks: &[Check]) -> Option<Vec<String>> {
     checks.iter().find_map(|check| match &check.found {
-        Found::LeftBehind(LeftBehind::SlotsWith(_, slots)) => Some(slots.clone()),
+        CheckDetail::LeftBehind(LeftBehind::SlotsWith(_, slots)) => Some(slots.clone()),
         _ => None,
     })
 }
@@ -50,7 +50,7 @@ impl ClusterView<'_> {
             return self.standby_leader_checks(named_leader, named_candidate);
         }
         let leader = self.leader();
-        let found = Found::Members(leader.into_iter().cloned().collect());
+        let found = CheckDetail::Members(leader.into_iter().cloned().collect());
         let no_leader = leader.is_none().then_some(OperationError::NoLeader);
         let mut checks =
             vec![self.has_majority(), check(Precondition::HasLeader, found.clone(), no_leader)];
@@ -60,7 +60,10 @@ impl ClusterView<'_> {
             checks.push(check(Precondition::LeaderMatches, found, unmet));
         }
         checks.extend(
-            self.state.admission_checks(Request::Switchover, &[Precondition::NoSwitchoverPending]),
+            self.state.admission_checks(
+                ActivityRequest::Switchover,
+                &[Precondition::NoSwitchoverPending],
+            ),
         );
         let candidate = named_candidate
             .or_else(|| self.best_target(|name| self.state.is_at_leaders_site(name)));
@@ -70,7 +73,7 @@ impl ClusterView<'_> {
                 let precondition = Precondition::Candidate(Requirement::IsNotLeader);
                 checks.push(check(
                     precondition,
-                    Found::Ineligible(Ineligible::AlreadyLeader),
+                    CheckDetail::Ineligible(Ineligible::AlreadyLeader),
                     unmet,
                 ));
             }
@@ -84,7 +87,11 @@ impl ClusterView<'_> {
             }
             None => {
                 let unmet = Some(OperationError::NoCandidate);
-                checks.push(check(Precondition::HasCandidate, Found::Members(Vec::new()), unmet));
+                checks.push(check(
+                    Precondition::HasCandidate,
+                    CheckDetail::Members(Vec::new()),
+                    unmet,
+                ));
                 let standbys = self.state.members.keys().filter(|name| Some(*name) != leader);
                 checks.extend(standbys.filter_map(|name| self.fitness(name)));
             }
@@ -127,7 +134,7 @@ impl ClusterView<'_> {
     fn check_if_unmet(&self, requirement: Requirement, candidate: &MemberName) -> Option<Check> {
         let reason = requirement.unmet(self.state, candidate, &Evidence::None)?;
         let unmet = Some(not_ready(candidate, reason.clone()));
-        Some(check(Precondition::Candidate(requirement), Found::Ineligible(reason), unmet))
+        Some(check(Precondition::Candidate(requirement), CheckDetail::Ineligible(reason), unmet))
     }
 
     pub fn failover_checks(
@@ -141,7 +148,7 @@ impl ClusterView<'_> {
             .filter(|name| all_met(&self.failover_candidate(name, allow_data_loss)))
             .cloned()
             .collect();
-        let loss = Found::Loss(self.possible_loss(&candidates, allow_data_loss));
+        let loss = CheckDetail::Loss(self.possible_loss(&candidates, allow_data_loss));
         let winners =
             candidates.iter().filter(|possible| candidate.is_none_or(|name| name == *possible));
         let mut left_behind: Vec<Check> =
@@ -151,7 +158,7 @@ impl ClusterView<'_> {
             checks.extend(self.failover_candidate(name, allow_data_loss));
         } else {
             let unmet = candidates.is_empty().then_some(OperationError::NoCandidate);
-            checks.push(check(Precondition::HasCandidate, Found::Members(candidates), unmet));
+            checks.push(check(Precondition::HasCandidate, CheckDetail::Members(candidates), unmet));
         }
         checks.push(check(Precondition::PossibleLoss, loss, None));
         checks.extend(left_behind);
@@ -160,7 +167,7 @@ impl ClusterView<'_> {
 
     /// A drill must not make a cluster worse that already has a fault.
     pub fn drill_checks(&self, kind: DrillKind, allow_data_loss: bool) -> Vec<Check> {
-        let mut checks = self.health_checks(Request::Drill);
+        let mut checks = self.health_checks(ActivityRequest::Drill);
         checks.extend(match kind {
             DrillKind::Switchover => self.switchover_checks(None, None).0,
             DrillKind::Failover => self.failover_drill_checks(allow_data_loss),
@@ -174,8 +181,9 @@ impl ClusterView<'_> {
             !is_repeated
         });
         for check in checks.iter_mut().filter(|_| !allow_data_loss) {
-            if let Found::LeftBehind(LeftBehind::Slots(slots) | LeftBehind::SlotsWith(_, slots)) =
-                &check.found
+            if let CheckDetail::LeftBehind(
+                LeftBehind::Slots(slots) | LeftBehind::SlotsWith(_, slots),
+            ) = &check.found
             {
                 check.unmet = Some(OperationError::MayLoseSlots(slots.clone()));
             }
@@ -184,7 +192,7 @@ impl ClusterView<'_> {
     }
 
     /// Whether all members run, and the activities permit the request.
-    pub fn health_checks(&self, request: Request) -> Vec<Check> {
+    pub fn health_checks(&self, request: ActivityRequest) -> Vec<Check> {
         let state = self.state;
         let is_up = |member: &MemberReport| {
             member.state.is_up() && (member.leads() || member.is_witness() || member.gets_wal())
@@ -197,12 +205,13 @@ impl ClusterView<'_> {
             .collect();
         let down = Some(down).filter(|names| !names.is_empty());
         let why_not = self.why_not_writable().as_ref().map(ToString::to_string);
-        let unhealthy = |precondition, found: Option<(Found, Unhealthy)>| match found {
+        let unhealthy = |precondition, found: Option<(CheckDetail, Unhealthy)>| match found {
             Some((found, why)) => check(precondition, found, Some(OperationError::NotHealthy(why))),
-            None => check(precondition, Found::Nothing, None),
+            None => check(precondition, CheckDetail::Nothing, None),
         };
-        let why_not = why_not.map(|why| (Found::State(why), Unhealthy::NotWritable));
-        let down = down.map(|names| (Found::Members(names.clone()), Unhealthy::MembersDown(names)));
+        let why_not = why_not.map(|why| (CheckDetail::State(why), Unhealthy::NotWritable));
+        let down =
+            down.map(|names| (CheckDetail::Members(names.clone()), Unhealthy::MembersDown(names)));
         let listed = [Precondition::NotInMaintenanceMode, Precondition::NoBackupTask];
         let mut checks = vec![unhealthy(Precondition::AcceptsWrites, why_not)];
         checks.extend(state.admission_checks(request, &listed));
@@ -222,9 +231,9 @@ impl ClusterView<'_> {
         let losses = self.losses(&candidates);
         let checks = [
             self.has_majority(),
-            check(Precondition::NoSwitchoverPending, Found::Nothing, pending),
-            check(Precondition::HasCandidate, Found::Members(candidates), no_candidate),
-            check(Precondition::NoCommitAtRisk, Found::Nothing, may_lose),
+            check(Precondition::NoSwitchoverPending, CheckDetail::Nothing, pending),
+            check(Precondition::HasCandidate, CheckDetail::Members(candidates), no_candidate),
+            check(Precondition::NoCommitAtRisk, CheckDetail::Nothing, may_lose),
         ];
         checks.into_iter().chain(losses).collect()
     }
@@ -233,9 +242,9 @@ impl ClusterView<'_> {
         let voters = self.voters();
         let unmet = (!voters.has_quorum).then_some(OperationError::NoMajority);
         let found = if voters.lacks_only_a_raft_leader() {
-            Found::NoRaftLeader
+            CheckDetail::NoRaftLeader
         } else {
-            Found::Voters { reachable: voters.reachable, total: voters.total }
+            CheckDetail::Voters { reachable: voters.reachable, total: voters.total }
         };
         check(Precondition::HasMajority, found, unmet)
     }
@@ -250,7 +259,7 @@ impl ClusterView<'_> {
     fn catch_up(&self, candidate: &MemberName) -> Option<Check> {
         let is_blocked = self.recent_peer(candidate)?.facts.is_replay_blocked;
         let bytes = self.last_lag(candidate)?.replay_bytes;
-        let found = Found::Backlog { bytes, is_blocked };
+        let found = CheckDetail::Backlog { bytes, is_blocked };
         (backlog_steps(bytes, is_blocked) > 0).then(|| check(Precondition::CatchUp, found, None))
     }
 
@@ -258,7 +267,7 @@ impl ClusterView<'_> {
     fn pause(&self) -> Option<Check> {
         let sync_ms = self.recent_status(self.leader()?)?.facts.checkpoint_sync_ms?;
         (sync_ms >= SLOW_SYNC_MS)
-            .then(|| check(Precondition::Pause, Found::SlowCheckpoint { sync_ms }, None))
+            .then(|| check(Precondition::Pause, CheckDetail::SlowCheckpoint { sync_ms }, None))
     }
 
     fn failover_candidate(&self, candidate: &MemberName, allow_data_loss: bool) -> Vec<Check> {
@@ -273,11 +282,11 @@ impl ClusterView<'_> {
         let check_one = |requirement: &Requirement| {
             let unmet = requirement.unmet(self.state, candidate, evidence);
             let found = match &unmet {
-                Some(reason) => Found::Ineligible(reason.clone()),
+                Some(reason) => CheckDetail::Ineligible(reason.clone()),
                 None if *requirement == Requirement::IsMember => {
-                    Found::Members(vec![candidate.clone()])
+                    CheckDetail::Members(vec![candidate.clone()])
                 }
-                None => Found::Nothing,
+                None => CheckDetail::Nothing,
             };
             let error = unmet.map(|reason| not_ready(candidate, reason));
             check(Precondition::Candidate(*requirement), found, error)
@@ -310,7 +319,7 @@ impl ClusterView<'_> {
                 LeftBehind::WalWith(..) => Precondition::PhysicalSlots,
                 LeftBehind::Unlogged(_) => Precondition::UnloggedTables,
             };
-            check(subject, Found::LeftBehind(lost), None)
+            check(subject, CheckDetail::LeftBehind(lost), None)
         };
         let candidates: Vec<&MemberName> = candidates.into_iter().collect();
         self.left_behind(candidates.iter().copied())
@@ -327,15 +336,15 @@ impl ClusterView<'_> {
             let status = self.recent_status(member)?;
             let percent = status.progress.as_ref()?.percent;
             let is_rewind = status.state == MemberState::Rewinding;
-            Some(Found::Rebuild { member: member.clone(), is_rewind, percent })
+            Some(CheckDetail::Rebuild { member: member.clone(), is_rewind, percent })
         });
         let backup = self
             .state
             .backups
             .running
             .as_ref()
-            .filter(|run| matches!(run.task, Task::Backup { .. }));
-        let backup = backup.map(|run| Found::Backup { runner: run.runner.clone() });
+            .filter(|run| matches!(run.task, StoreTask::Backup { .. }));
+        let backup = backup.map(|run| CheckDetail::Backup { runner: run.runner.clone() });
         rebuilds.chain(backup).map(|found| check(Precondition::RunningWork, found, None)).collect()
     }
 

@@ -1,6 +1,6 @@
 //! What the cluster can do after a change of its members, once all of them are healthy.
 
-use crate::cluster::recovery::{NewGroup, Plan};
+use crate::cluster::recovery::{NewGroup, RecoveryPlan};
 use crate::cluster::{Ballot, ClusterState, Election, OpenReason, election, voters};
 use crate::ids::{MemberName, Position};
 
@@ -91,7 +91,7 @@ impl ClusterState {
     /// The state after this recovery, and the winner of its election if the survivors' WAL ends at these positions.
     pub fn after_recovery(
         &self,
-        plan: &Plan,
+        plan: &RecoveryPlan,
         ends: &[(MemberName, Position)],
     ) -> (Self, Option<MemberName>) {
         let state = self.recovered(plan, &NewGroup::default());

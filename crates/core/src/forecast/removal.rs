@@ -1,16 +1,20 @@
 //! The preconditions of the removal of a member, as `--dry-run` lists them.
 
 use super::preconditions::{check, first_unmet};
-use super::{Check, Found, Precondition};
-use crate::cluster::activity::Request;
+use super::{Check, CheckDetail, Precondition};
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::activity::applying::Changes;
 use crate::cluster::membership::MembershipRefusal;
 use crate::cluster::sites::SITE;
-use crate::cluster::{ClusterState, Member, OperationError, Tags, voters};
+use crate::cluster::{ClusterState, MemberRecord, OperationError, Tags, voters};
 use crate::ids::MemberName;
 use crate::status::ClusterView;
 
-fn unless(precondition: Precondition, found: Found, refusal: Option<MembershipRefusal>) -> Check {
+fn unless(
+    precondition: Precondition,
+    found: CheckDetail,
+    refusal: Option<MembershipRefusal>,
+) -> Check {
     check(precondition, found, refusal.map(OperationError::Membership))
 }
 
@@ -23,7 +27,7 @@ impl ClusterView<'_> {
     ) -> Vec<Check> {
         let is_unknown = self.state.any_member(name).is_none();
         let unknown = is_unknown.then(|| OperationError::NoSuchMember { member: name.0.clone() });
-        let exists = check(Precondition::MemberExists, Found::Nothing, unknown);
+        let exists = check(Precondition::MemberExists, CheckDetail::Nothing, unknown);
         let mut checks = vec![self.has_majority(), exists];
         if !is_unknown {
             let changes = Changes { removed: [name.clone()].into(), ..Changes::default() };
@@ -34,7 +38,7 @@ impl ClusterView<'_> {
             checks.iter_mut().find(|check| check.precondition == Precondition::HasCandidate)
         {
             let (of_switchover, candidate) = self.switchover_checks(None, None);
-            successor.found = Found::Members(candidate.into_iter().collect());
+            successor.found = CheckDetail::Members(candidate.into_iter().collect());
             successor.unmet = first_unmet(&of_switchover);
         }
         checks
@@ -59,17 +63,17 @@ impl ClusterView<'_> {
         if server.is_some() {
             checks.push(unless(
                 Precondition::ServerRemains,
-                Found::Nothing,
+                CheckDetail::Nothing,
                 last.map(MembershipRefusal::LastServer),
             ));
             checks.extend(self.leader_checks(&after, changes));
             checks.extend(self.standbys_remain(&after, changes));
             checks.extend(backup_host.map(|host| {
                 let refusal = removed.get(host).cloned().map(MembershipRefusal::HostsBackups);
-                unless(Precondition::BackupsRemain, Found::Nothing, refusal)
+                unless(Precondition::BackupsRemain, CheckDetail::Nothing, refusal)
             }));
         }
-        let requests = removed.iter().map(|name| Request::for_removal(state, name));
+        let requests = removed.iter().map(|name| ActivityRequest::for_removal(state, name));
         checks.extend(requests.flat_map(|request| state.admission_checks(request, &[])));
         checks
     }
@@ -82,7 +86,9 @@ impl ClusterView<'_> {
             let tags = Tags { other: site.clone().into_iter().collect(), ..Tags::default() };
             after.membership.leaving.remove(name);
             if !after.is_witness(name) {
-                after.members.insert(name.clone(), Member { tags, ..Member::default() });
+                after
+                    .members
+                    .insert(name.clone(), MemberRecord { tags, ..MemberRecord::default() });
             }
         }
         after.membership.leaving.extend(changes.removed.iter().cloned());
@@ -115,7 +121,7 @@ impl ClusterView<'_> {
         let total = voters.len().max(1);
         let refusal = (reachable * 2 <= total)
             .then_some(MembershipRefusal::NoMajorityAfter { reachable, voters: total });
-        unless(Precondition::MajorityRemains, Found::Voters { reachable, total }, refusal)
+        unless(Precondition::MajorityRemains, CheckDetail::Voters { reachable, total }, refusal)
     }
 
     /// The cluster needs a leader. If the leader is removed, it must be able to hand over.
@@ -123,18 +129,18 @@ impl ClusterView<'_> {
         let leader = self.leader();
         let has_data = self.state.system_identifier().is_some();
         let no_leader = (leader.is_none() && has_data).then_some(OperationError::NoLeader);
-        let found = Found::Members(leader.into_iter().cloned().collect());
+        let found = CheckDetail::Members(leader.into_iter().cloned().collect());
         let mut checks = vec![check(Precondition::HasLeader, found, no_leader)];
         if let Some(leader) = leader.filter(|name| changes.removed.contains(*name)) {
             let paused = MembershipRefusal::LeaderInMaintenanceMode(leader.clone());
             let paused = self.state.pause_wanted.then_some(paused);
-            checks.push(unless(Precondition::NotInMaintenanceMode, Found::Nothing, paused));
+            checks.push(unless(Precondition::NotInMaintenanceMode, CheckDetail::Nothing, paused));
             let can_lead = |name: &MemberName| {
                 !after.is_leaving(name) && after.may_lead(name) && self.will_respond(name, changes)
             };
             let unmet =
                 (!after.members.keys().any(can_lead)).then_some(OperationError::NoCandidate);
-            checks.push(check(Precondition::HasCandidate, Found::Nothing, unmet));
+            checks.push(check(Precondition::HasCandidate, CheckDetail::Nothing, unmet));
         }
         checks
     }
@@ -153,7 +159,7 @@ impl ClusterView<'_> {
         let standbys = others.count().saturating_sub(1);
         let needed = after.settings.sync_policy().count;
         let refusal = (standbys < needed).then_some(MembershipRefusal::TooFewStandbys { needed });
-        let found = Found::State(format!("{standbys}, and commits wait for {needed}"));
+        let found = CheckDetail::State(format!("{standbys}, and commits wait for {needed}"));
         Some(unless(Precondition::StandbysRemain, found, refusal))
     }
 }

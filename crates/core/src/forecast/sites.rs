@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::preconditions::check;
-use super::{Check, Found, PossibleLoss, Precondition};
+use super::{Check, CheckDetail, PossibleLoss, Precondition};
 use crate::cluster::election::eligibility::Requirement;
 use crate::cluster::election::protection::Protection;
 use crate::cluster::operation::{OperationError, SiteRefusal};
@@ -16,7 +16,7 @@ use crate::status::{ClusterView, Problem};
 const MEMBERS_FOR_FAILOVER: usize = 3;
 
 fn about_site(site: &str, refusal: Option<SiteRefusal>) -> Check {
-    let found = Found::State(refusal.as_ref().map_or(site.to_owned(), ToString::to_string));
+    let found = CheckDetail::State(refusal.as_ref().map_or(site.to_owned(), ToString::to_string));
     check(Precondition::SiteIsReady, found, refusal.map(OperationError::Site))
 }
 
@@ -165,7 +165,8 @@ impl<'a> ClusterView<'a> {
         ));
         let loss = self.known_loss(candidate.as_slice()).unwrap_or(PossibleLoss::AllMissingWal);
         checks.extend(
-            allow_data_loss.then(|| check(Precondition::PossibleLoss, Found::Loss(loss), None)),
+            allow_data_loss
+                .then(|| check(Precondition::PossibleLoss, CheckDetail::Loss(loss), None)),
         );
         (checks, candidate)
     }

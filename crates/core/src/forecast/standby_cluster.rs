@@ -1,7 +1,7 @@
 //! The preconditions of a change of the standby leader.
 
 use super::preconditions::check;
-use super::{Check, Found, Precondition};
+use super::{Check, CheckDetail, Precondition};
 use crate::cluster::standby_cluster::StandbyRefusal;
 use crate::cluster::{Ineligible, OperationError};
 use crate::ids::MemberName;
@@ -31,7 +31,7 @@ impl ClusterView<'_> {
                 (leader != named).then(|| OperationError::OtherLeader { leader: leader.clone() });
             checks.push(check(
                 Precondition::LeaderMatches,
-                Found::Members(vec![leader.clone()]),
+                CheckDetail::Members(vec![leader.clone()]),
                 unmet,
             ));
         }
@@ -43,7 +43,7 @@ impl ClusterView<'_> {
         let candidate = named_candidate.or(best);
         let unmet = candidate
             .map_or(Some(OperationError::NoCandidate), |name| self.why_not_standby_leader(name));
-        let found = Found::Members(candidate.into_iter().cloned().collect());
+        let found = CheckDetail::Members(candidate.into_iter().cloned().collect());
         checks.push(check(Precondition::HasCandidate, found, unmet));
         (checks, candidate.cloned())
     }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::host::{Arming, Effect, End, Request};
-use super::identity::Change;
+use super::host::{Arming, Effect, End, HostRequest};
+use super::identity::IdentityChange;
 use super::source::Circumstances;
-use super::task::{self, Purpose, Step};
+use super::task::{self, Purpose, TaskStep};
 use super::{Member, replaces_data};
 use crate::cluster::ClusterState;
 use crate::cluster::activity::job::Job;
@@ -31,45 +31,48 @@ impl Member {
                 let epoch = *epoch;
                 let non_electable = *non_electable;
                 let ineligible = ineligible.clone();
-                let cast = Step::CastBallot { epoch, ineligible, non_electable };
-                let promise = Step::Record(Change::Promise(epoch));
+                let cast = TaskStep::CastBallot { epoch, ineligible, non_electable };
+                let promise = TaskStep::Record(IdentityChange::Promise(epoch));
                 self.begin_proposal(
                     ProposalKind::Ballot,
-                    [promise, Step::Ask(Request::FindEnd), cast],
+                    [promise, TaskStep::Ask(HostRequest::FindEnd), cast],
                 );
             }
             Action::RecordTimeline { epoch, timeline } => {
                 let epoch = *epoch;
                 let timeline = *timeline;
-                let record = Step::RecordTimeline { epoch, timeline };
-                let read = Step::Ask(Request::ReadHistory(timeline));
+                let record = TaskStep::RecordTimeline { epoch, timeline };
+                let read = TaskStep::Ask(HostRequest::ReadHistory(timeline));
                 self.begin_proposal(ProposalKind::Timeline, [read, record]);
             }
             Action::Checkpoint => {
                 if let Some(pid) = self.postgres.checkpoint_begins(self.now) {
-                    self.begin(Purpose::Checkpoint(pid), [Step::Ask(Request::Checkpoint)]);
+                    self.begin(Purpose::Checkpoint(pid), [TaskStep::Ask(HostRequest::Checkpoint)]);
                 }
             }
             Action::UnblockReplay if self.runs(Purpose::Unblock) => {}
             Action::UnblockReplay => {
-                self.begin(Purpose::Unblock, [Step::Ask(Request::UnblockReplay)])
+                self.begin(Purpose::Unblock, [TaskStep::Ask(HostRequest::UnblockReplay)])
             }
             Action::PrepareUpgrade { .. } if self.runs(Purpose::Preparation) => {}
             Action::PrepareUpgrade { id } => {
-                let prepare = Request::Upgrade { id: *id, step: super::UpgradeStep::Prepare };
-                self.begin(Purpose::Preparation, [Step::Ask(prepare)]);
+                let prepare = HostRequest::Upgrade { id: *id, step: super::UpgradeStep::Prepare };
+                self.begin(Purpose::Preparation, [TaskStep::Ask(prepare)]);
             }
             Action::ExamineSource(_) if self.runs(Purpose::Examination) => {}
             Action::ExamineSource(accepts) => {
                 let promotion = accepts.and(state.bootstrap.attempt());
                 let was_detached = self.local().promise_proven.is_some();
                 self.source.examining = Some(Circumstances { promotion, was_detached });
-                self.begin(Purpose::Examination, [Step::Ask(Request::ExamineSource(*accepts))]);
+                self.begin(
+                    Purpose::Examination,
+                    [TaskStep::Ask(HostRequest::ExamineSource(*accepts))],
+                );
             }
             Action::FetchWal(_) if self.runs(Purpose::Fetch) => {}
             Action::FetchWal(fetch) => {
                 self.fetch.note_begun(fetch);
-                self.begin(Purpose::Fetch, [Step::Ask(Request::FetchWal(fetch.clone()))]);
+                self.begin(Purpose::Fetch, [TaskStep::Ask(HostRequest::FetchWal(fetch.clone()))]);
             }
             Action::End => self.effects.push(Effect::End(End::Orderly)),
             other => self.begin_job(other),
@@ -91,15 +94,15 @@ impl Member {
         let Some((job, mut steps)) = task::job(action, present, || DataId(random.draw())) else {
             return;
         };
-        steps.extend(foreign.map(|timeline| Step::Record(Change::Foreign(timeline))));
+        steps.extend(foreign.map(|timeline| TaskStep::Record(IdentityChange::Foreign(timeline))));
         // See `has_outdated_state` in `decide`.
         if let Action::Clone { epoch, .. } = action
             && self.state.upgrades.last.is_some()
         {
-            steps.insert(0, Step::Record(Change::Promise(*epoch)));
+            steps.insert(0, TaskStep::Record(IdentityChange::Promise(*epoch)));
         }
         let is_dispensable = self.data_of_other_system().map(|data| self.is_superseded(data));
-        if let Some(Step::UseCopy { keep_old, .. }) = steps.last_mut() {
+        if let Some(TaskStep::UseCopy { keep_old, .. }) = steps.last_mut() {
             *keep_old = is_dispensable == Some(false);
         }
         self.abort_job();
@@ -152,7 +155,7 @@ impl Member {
             at: None,
         });
         let mut steps = Vec::from_iter(
-            new_terms.map(|terms| Step::Ask(Request::Enforce { epoch, seen, terms })),
+            new_terms.map(|terms| TaskStep::Ask(HostRequest::Enforce { epoch, seen, terms })),
         );
         // When the renewal that ends maintenance mode is applied, other members rely on the guard's deadline.
         // Therefore, the deadline is set first.
@@ -161,11 +164,11 @@ impl Member {
             let deadline = now + limit;
             let arming =
                 Arming { epoch, renewals, sent: now, deadline, first: true, has_support: false };
-            steps.push(Step::Ask(Request::Arm(arming)));
+            steps.push(TaskStep::Ask(HostRequest::Arm(arming)));
         }
         let command = Box::new(command);
         let limit = self.config.timings.renew_every;
-        steps.push(Step::Ask(Request::Propose { command, limit }));
+        steps.push(TaskStep::Ask(HostRequest::Propose { command, limit }));
         self.begin(Purpose::Renewal, steps);
     }
 
@@ -180,12 +183,12 @@ impl Member {
         if kind == ProposalKind::Sync {
             self.postgres.sync_settled = None;
         }
-        let propose = Step::Ask(self.proposal(command));
+        let propose = TaskStep::Ask(self.proposal(command));
         self.begin_proposal(kind, [propose]);
     }
 
-    pub(super) fn proposal(&self, command: Command) -> Request {
-        Request::Propose { command: Box::new(command), limit: self.config.timings.proposal }
+    pub(super) fn proposal(&self, command: Command) -> HostRequest {
+        HostRequest::Propose { command: Box::new(command), limit: self.config.timings.proposal }
     }
 
     /// False while a proposal of this kind is pending, and for a moment after one has failed.
@@ -194,7 +197,11 @@ impl Member {
             && self.pauses.get(&kind).is_none_or(|at| *at <= self.now)
     }
 
-    pub(super) fn begin_proposal<const N: usize>(&mut self, kind: ProposalKind, steps: [Step; N]) {
+    pub(super) fn begin_proposal<const N: usize>(
+        &mut self,
+        kind: ProposalKind,
+        steps: [TaskStep; N],
+    ) {
         if self.may_propose(kind) {
             self.begin(Purpose::Proposal(kind), steps);
         }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::host::{Answer, Effect, PeerReport, Request, Start, TaskId};
-use super::identity::Change;
-use super::task::{Purpose, Step};
+use super::host::{Answer, Effect, HostRequest, PeerReport, Start, TaskId};
+use super::identity::IdentityChange;
+use super::task::{Purpose, TaskStep};
 use super::{Member, replaces_data};
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{CastBallot, Command, RecordTimeline, TransferLease};
@@ -28,12 +28,12 @@ const ADOPTION_PAUSE: Duration = Duration::from_secs(1);
 const GROUP_PAUSE: Duration = Duration::from_secs(1);
 
 /// The result of taking a step.
-pub(super) enum Next {
-    Ask(Request),
+pub(super) enum AfterStep {
+    Ask(HostRequest),
     /// The step has nothing left to do.
     Done,
     /// The step must wait for another task.
-    Wait(Step),
+    Wait(TaskStep),
     Fail(Diagnostic),
 }
 
@@ -59,22 +59,22 @@ impl Member {
                 return self.complete(id, result);
             };
             match self.take(id, step) {
-                Next::Done => {}
-                Next::Ask(request) => return self.ask(id, request),
-                Next::Wait(step) => return self.push_front(id, step),
-                Next::Fail(why) => return self.complete(id, Err(why)),
+                AfterStep::Done => {}
+                AfterStep::Ask(request) => return self.ask(id, request),
+                AfterStep::Wait(step) => return self.push_front(id, step),
+                AfterStep::Fail(why) => return self.complete(id, Err(why)),
             }
         }
     }
 
-    fn ask(&mut self, id: TaskId, mut request: Request) {
-        if let Request::Start(start) = &mut request {
+    fn ask(&mut self, id: TaskId, mut request: HostRequest) {
+        if let HostRequest::Start(start) = &mut request {
             start.holds_lease = self.lease.view().armed.is_some();
             start.access = self.access_at(start);
             self.postgres.starting();
         }
         // A kill empties the unlogged tables, and gains nothing if no primary follows.
-        if let Request::ShutDown { is_urgent } = &mut request {
+        if let HostRequest::ShutDown { is_urgent } = &mut request {
             let is_successor = |report: &PeerReport| {
                 report.status.eligible
                     && self.now.since(report.received_at) <= self.config.timings.status_recent
@@ -83,50 +83,53 @@ impl Member {
                 || !self.must_stop()
                 || self.peers.values().any(is_successor);
         }
-        if let Request::HandOver { must_stop, .. } = &mut request {
+        if let HostRequest::HandOver { must_stop, .. } = &mut request {
             *must_stop = self.must_stop();
         }
-        if let Request::CompareWal { .. } | Request::PrepareRewind { .. } | Request::Copy { .. } =
-            request
+        if let HostRequest::CompareWal { .. }
+        | HostRequest::PrepareRewind { .. }
+        | HostRequest::Copy { .. } = request
         {
             self.postgres.copies.leader_is_full = false;
         }
         if let Some(task) = self.tasks.get_mut(&id) {
-            task.found.is_of_source |= matches!(request, Request::Copy { epoch: Epoch(0), .. });
+            task.found.is_of_source |= matches!(request, HostRequest::Copy { epoch: Epoch(0), .. });
             task.asked = Some(request.clone());
         }
         self.effects.push(Effect::Ask { task: id, request });
     }
 
-    pub(super) fn push_front(&mut self, id: TaskId, step: Step) {
+    pub(super) fn push_front(&mut self, id: TaskId, step: TaskStep) {
         if let Some(task) = self.tasks.get_mut(&id) {
             task.steps.push_front(step);
         }
     }
 
-    fn take(&mut self, id: TaskId, step: Step) -> Next {
+    fn take(&mut self, id: TaskId, step: TaskStep) -> AfterStep {
         let Some(found) = self.tasks.get(&id).map(|task| task.found.clone()) else {
-            return Next::Done;
+            return AfterStep::Done;
         };
         let at = WallTime::default();
         match step {
             // Until the promise was saved, the former leader could send WAL that the new one does not have. The next
             // decision is then to rewind.
-            Step::Ask(Request::Follow(_)) if self.has_diverged() => Next::Fail(Diagnostic(
-                "the data contains WAL that is not part of the cluster's history".to_owned(),
-            )),
-            Step::Ask(request) => Next::Ask(request),
-            Step::Record(change) => self.record(change),
-            Step::CheckOrigin { source, fork } => self.check_origin(source, fork),
-            Step::UseCopy { data_id, keep_old } => self.use_copy(id, data_id, keep_old, &found),
-            Step::CastBallot { epoch, ineligible, non_electable } => {
+            TaskStep::Ask(HostRequest::Follow(_)) if self.has_diverged() => {
+                AfterStep::Fail(Diagnostic(
+                    "the data contains WAL that is not part of the cluster's history".to_owned(),
+                ))
+            }
+            TaskStep::Ask(request) => AfterStep::Ask(request),
+            TaskStep::Record(change) => self.record(change),
+            TaskStep::CheckOrigin { source, fork } => self.check_origin(source, fork),
+            TaskStep::UseCopy { data_id, keep_old } => self.use_copy(id, data_id, keep_old, &found),
+            TaskStep::CastBallot { epoch, ineligible, non_electable } => {
                 let ballot = self.ballot(found, ineligible, non_electable);
                 self.fetch.disk_end_at_vote =
                     self.postgres.cluster().and_then(|data| data.disk_end);
                 let member = self.config.me.clone();
                 self.propose_now(Command::from(CastBallot { epoch, member, ballot, at }))
             }
-            Step::RecordTimeline { epoch, timeline } => {
+            TaskStep::RecordTimeline { epoch, timeline } => {
                 self.propose_now(Command::from(RecordTimeline {
                     epoch,
                     incarnation: self.lease.incarnation,
@@ -135,25 +138,27 @@ impl Member {
                     at,
                 }))
             }
-            Step::Promote { epoch, timeline } => {
+            TaskStep::Promote { epoch, timeline } => {
                 let end = found.position;
                 match self.stated_in_ballot(epoch) {
                     // The member has won with WAL that it no longer has. A new data id voids its place in the quorum (rule S7).
                     Some(stated) if end.timeline < stated.timeline || end.lsn < stated.lsn => {
                         let why = format!("the WAL ends at {end}, but the ballot stated {stated}");
-                        let fresh = Change::LostWal(DataId(self.random.draw()));
-                        self.fail_after(id, Step::Record(fresh), Diagnostic(why));
-                        Next::Done
+                        let fresh = IdentityChange::LostWal(DataId(self.random.draw()));
+                        self.fail_after(id, TaskStep::Record(fresh), Diagnostic(why));
+                        AfterStep::Done
                     }
-                    _ => Next::Ask(Request::Promote { epoch, from: end.timeline, timeline }),
+                    _ => {
+                        AfterStep::Ask(HostRequest::Promote { epoch, from: end.timeline, timeline })
+                    }
                 }
             }
-            Step::Transfer { epoch, to } => {
+            TaskStep::Transfer { epoch, to } => {
                 let record = self.state.leader.clone().unwrap_or_default();
                 let handed_over = if record.epoch == epoch { found.handed_over } else { None };
                 let Some((end, ballot)) = handed_over else {
                     let why = format!("this member no longer holds the lease of epoch {epoch}");
-                    return Next::Fail(Diagnostic(why));
+                    return AfterStep::Fail(Diagnostic(why));
                 };
                 self.propose_now(Command::from(TransferLease {
                     from: self.config.me.clone(),
@@ -174,27 +179,28 @@ impl Member {
         end.is_some_and(|(end, history)| self.state.timelines.diverges_at(end, history).is_some())
     }
 
-    fn propose_now(&self, command: Command) -> Next {
-        Next::Ask(self.proposal(command))
+    fn propose_now(&self, command: Command) -> AfterStep {
+        AfterStep::Ask(self.proposal(command))
     }
 
     /// Makes a change to the identity durable. The step waits until the record on disk includes the change.
-    fn record(&mut self, change: Change) -> Next {
+    fn record(&mut self, change: IdentityChange) -> AfterStep {
         if self.identity.is_saving() {
-            return Next::Wait(Step::Record(change));
+            return AfterStep::Wait(TaskStep::Record(change));
         }
         // A later change of the group would drop the promise.
         let group = self.group_of_data();
-        let is_first =
-            matches!(change, Change::Promise(_)) && self.identity().is_of_other_group(group);
-        let next = if is_first && group != ClusterId(0) { Change::Group(group) } else { change };
-        let Some(record) = self.identity.begin(next) else { return Next::Done };
-        self.begin(Purpose::Record, [Step::Ask(Request::Save(record))]);
-        Next::Wait(Step::Record(change))
+        let is_first = matches!(change, IdentityChange::Promise(_))
+            && self.identity().is_of_other_group(group);
+        let next =
+            if is_first && group != ClusterId(0) { IdentityChange::Group(group) } else { change };
+        let Some(record) = self.identity.begin(next) else { return AfterStep::Done };
+        self.begin(Purpose::Record, [TaskStep::Ask(HostRequest::Save(record))]);
+        AfterStep::Wait(TaskStep::Record(change))
     }
 
     /// Replaces the remaining steps of a task with `last`, after which the task fails.
-    pub(super) fn fail_after(&mut self, id: TaskId, last: Step, why: Diagnostic) {
+    pub(super) fn fail_after(&mut self, id: TaskId, last: TaskStep, why: Diagnostic) {
         if let Some(task) = self.tasks.get_mut(&id) {
             task.steps = [last].into();
             task.failed = Some(why);
@@ -220,67 +226,78 @@ impl Member {
     fn succeeded(
         &mut self,
         id: TaskId,
-        request: Request,
+        request: HostRequest,
         answer: Answer,
     ) -> Result<(), Diagnostic> {
         let now = self.now;
-        if matches!(request, Request::FindServer | Request::FindMissingWal | Request::Kill) {
+        if matches!(
+            request,
+            HostRequest::FindServer | HostRequest::FindMissingWal | HostRequest::Kill
+        ) {
             self.postgres.guard_hangs = false;
         }
         match (request, answer) {
-            (Request::Save(_), _) => {
+            (HostRequest::Save(_), _) => {
                 self.identity.save_ended(true);
                 self.evidence.cannot_save = false;
             }
-            (Request::Arm(arming), _) if !arming.first => self.lease.armed(&arming),
-            (Request::Propose { command, .. }, _) => {
+            (HostRequest::Arm(arming), _) if !arming.first => self.lease.armed(&arming),
+            (HostRequest::Propose { command, .. }, _) => {
                 if let Some(generation) = command.brings_generation() {
                     self.postgres.sync_settled = Some(generation);
                 }
             }
-            (Request::Upgrade { id, step }, answer) => {
+            (HostRequest::Upgrade { id, step }, answer) => {
                 return self.upgrade_succeeded(id, step, answer);
             }
-            (Request::FindServer, Answer::Server(None)) => self.no_server(id),
-            (Request::FindEnd, answer @ Answer::End { .. }) => {
+            (HostRequest::FindServer, Answer::Server(None)) => self.no_server(id),
+            (HostRequest::FindEnd, answer @ Answer::End { .. }) => {
                 if let Answer::End { position, .. } = &answer {
-                    self.push_front(id, Step::Record(Change::Floor(*position)));
+                    self.push_front(id, TaskStep::Record(IdentityChange::Floor(*position)));
                 }
                 self.remember(id, answer);
             }
-            (Request::ShutDown { .. }, Answer::StillRunning) => {
-                self.push_front(id, Step::Ask(Request::Kill));
+            (HostRequest::ShutDown { .. }, Answer::StillRunning) => {
+                self.push_front(id, TaskStep::Ask(HostRequest::Kill));
             }
-            (Request::ShutDown { .. } | Request::Kill, _) => self.postgres.exited(now),
-            (Request::EndWalReceiver { epoch }, answer) => {
+            (HostRequest::ShutDown { .. } | HostRequest::Kill, _) => self.postgres.exited(now),
+            (HostRequest::EndWalReceiver { epoch }, answer) => {
                 if matches!(answer, Answer::KilledWithoutGuard) {
                     self.postgres.exited(now);
                     self.postgres.guard_hangs = true;
                 }
                 self.postgres.promised(epoch);
             }
-            (Request::CompareWal { source, fork }, Answer::SameWal(same)) => {
+            (HostRequest::CompareWal { source, fork }, Answer::SameWal(same)) => {
                 return self.compared(id, &source, fork, same);
             }
             (_, Answer::MissingWal(end)) => return self.choose_start(id, end),
-            (Request::Start(Start { primary_epoch, upstream, .. }), Answer::Started { pid }) => {
+            (
+                HostRequest::Start(Start { primary_epoch, upstream, .. }),
+                Answer::Started { pid },
+            ) => {
                 let following = upstream.map(|upstream| (upstream.leader, upstream.epoch));
                 return self.postgres.started(pid, primary_epoch, following, now);
             }
-            (Request::FetchWal(fetch), Answer::Fetched(to)) => self.fetch.note_fetched(fetch, to),
-            (Request::Follow(upstream), _) => self.postgres.followed(upstream, now),
-            (Request::Promote { epoch, .. }, Answer::Status(status)) => {
+            (HostRequest::FetchWal(fetch), Answer::Fetched(to)) => {
+                self.fetch.note_fetched(fetch, to)
+            }
+            (HostRequest::Follow(upstream), _) => self.postgres.followed(upstream, now),
+            (HostRequest::Promote { epoch, .. }, Answer::Status(status)) => {
                 self.postgres.promoted(epoch, *status, now);
             }
-            (Request::PreparePrimary { .. }, _) => self.postgres.prepared(),
-            (Request::UnblockReplay, answer) => {
+            (HostRequest::PreparePrimary { .. }, _) => self.postgres.prepared(),
+            (HostRequest::UnblockReplay, answer) => {
                 self.postgres.unblocked(!matches!(answer, Answer::StillRunning))
             }
             (_, Answer::NeedsCheckpoint(status)) => {
                 self.postgres.quorum_needs_checkpoint(*status, now)
             }
-            (Request::AdmitClients, _) => self.postgres.clients_admitted(),
-            (Request::SetCommitQuorum { commits, .. }, Answer::CommitQuorum { since, status }) => {
+            (HostRequest::AdmitClients, _) => self.postgres.clients_admitted(),
+            (
+                HostRequest::SetCommitQuorum { commits, .. },
+                Answer::CommitQuorum { since, status },
+            ) => {
                 self.postgres.quorum_proven(commits, since, *status, now);
             }
             (_, Answer::SourceIsFull(why)) => return self.source_is_full(why),
@@ -310,7 +327,7 @@ impl Member {
         }
         if let Answer::Data(DataView::Cluster(data)) = &answer {
             for change in self.compare_with_identity(data).into_iter().rev() {
-                self.push_front(id, Step::Record(change));
+                self.push_front(id, TaskStep::Record(change));
             }
         }
         let Some(found) = self.tasks.get_mut(&id).map(|task| &mut task.found) else { return };
@@ -336,41 +353,46 @@ impl Member {
             self.postgres.exited(self.now);
         }
         let next = self.tasks.get_mut(&id).and_then(|task| task.steps.pop_front());
-        if let Some(Step::Ask(Request::EndWalReceiver { epoch })) = next {
+        if let Some(TaskStep::Ask(HostRequest::EndWalReceiver { epoch })) = next {
             self.postgres.promised(epoch);
         }
     }
 
     fn ends_wal_receiver_next(&self, id: TaskId) -> bool {
         let next = self.tasks.get(&id).and_then(|task| task.steps.front());
-        matches!(next, Some(Step::Ask(Request::EndWalReceiver { .. })))
+        matches!(next, Some(TaskStep::Ask(HostRequest::EndWalReceiver { .. })))
     }
 
     /// Reacts to a request that has failed, or whose result is unknown. If this returns an error, the task ends.
-    fn failed(&mut self, id: TaskId, request: &Request, why: Diagnostic) -> Result<(), Diagnostic> {
+    fn failed(
+        &mut self,
+        id: TaskId,
+        request: &HostRequest,
+        why: Diagnostic,
+    ) -> Result<(), Diagnostic> {
         match request {
-            Request::Save(_) => {
+            HostRequest::Save(_) => {
                 self.evidence.cannot_save = true;
                 if let Some(change) = self.identity.save_ended(false) {
                     self.not_recorded(change, &why);
                 }
             }
-            Request::Upgrade { id, step } => self.upgrade_failed(*id, *step, &why),
-            Request::FindServer if !safety_rules().guard_answer_required => self.no_server(id),
+            HostRequest::Upgrade { id, step } => self.upgrade_failed(*id, *step, &why),
+            HostRequest::FindServer if !safety_rules().guard_answer_required => self.no_server(id),
             // The next step proves that there is no WAL receiver, whether or not a server is running.
-            Request::FindServer if self.ends_wal_receiver_next(id) => return Ok(()),
+            HostRequest::FindServer if self.ends_wal_receiver_next(id) => return Ok(()),
             // The server may still start, for example when the guard responds again. Its data must not be touched until
             // it is proven that no server is running. This also proves that there is no WAL receiver.
-            Request::Start(_) | Request::EndWalReceiver { .. } => {
-                self.fail_after(id, Step::Ask(Request::Kill), why);
+            HostRequest::Start(_) | HostRequest::EndWalReceiver { .. } => {
+                self.fail_after(id, TaskStep::Ask(HostRequest::Kill), why);
                 return Ok(());
             }
-            Request::Kill if self.tasks.get(&id).is_some_and(|task| task.failed.is_some()) => {
-                return self.again(id, Step::Ask(Request::Kill), KILL_PAUSE);
+            HostRequest::Kill if self.tasks.get(&id).is_some_and(|task| task.failed.is_some()) => {
+                return self.again(id, TaskStep::Ask(HostRequest::Kill), KILL_PAUSE);
             }
-            Request::Propose { command, .. } => {
+            HostRequest::Propose { command, .. } => {
                 if let Command::TransferLease(TransferLease { epoch, to, .. }) = &**command {
-                    let again = Step::Transfer { epoch: *epoch, to: to.clone() };
+                    let again = TaskStep::Transfer { epoch: *epoch, to: to.clone() };
                     return self.transfer_again(id, again, why);
                 }
             }
@@ -381,15 +403,15 @@ impl Member {
 
     /// A change to the identity could not be saved. Tasks that wait for it fail, except for `Floor` and `SameWal`:
     /// the floor only helps to detect lost WAL, and WAL can be compared again.
-    fn not_recorded(&mut self, change: Change, why: &Diagnostic) {
-        let waits = |step: Option<&Step>| match (step, change) {
-            (Some(Step::Record(Change::Promise(_))), Change::Group(_)) => true,
-            _ => step == Some(&Step::Record(change)),
+    fn not_recorded(&mut self, change: IdentityChange, why: &Diagnostic) {
+        let waits = |step: Option<&TaskStep>| match (step, change) {
+            (Some(TaskStep::Record(IdentityChange::Promise(_))), IdentityChange::Group(_)) => true,
+            _ => step == Some(&TaskStep::Record(change)),
         };
         let waiting = self.tasks.iter().filter(|(_, task)| waits(task.steps.front()));
         let waiting: Vec<TaskId> = waiting.map(|(id, _)| *id).collect();
         for id in waiting {
-            if let Change::Floor(_) | Change::SameWal = change {
+            if let IdentityChange::Floor(_) | IdentityChange::SameWal = change {
                 self.tasks.get_mut(&id).and_then(|task| task.steps.pop_front());
             } else {
                 self.complete(id, Err(why.clone()));
@@ -402,7 +424,7 @@ impl Member {
     fn transfer_again(
         &mut self,
         id: TaskId,
-        again: Step,
+        again: TaskStep,
         why: Diagnostic,
     ) -> Result<(), Diagnostic> {
         let Some(task) = self.tasks.get_mut(&id) else { return Ok(()) };
@@ -414,7 +436,7 @@ impl Member {
     }
 
     /// Repeats a step after a pause.
-    fn again(&mut self, id: TaskId, step: Step, pause: Duration) -> Result<(), Diagnostic> {
+    fn again(&mut self, id: TaskId, step: TaskStep, pause: Duration) -> Result<(), Diagnostic> {
         if let Some(task) = self.tasks.get_mut(&id) {
             task.not_before = self.now + pause;
             task.steps.push_front(step);

@@ -6,7 +6,7 @@ use crate::ids::{Epoch, Lsn};
 use crate::member::view::{DataView, LocalView, PgView, Stopping};
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Evidence {
+pub(super) struct OwnEvidence {
     /// See `Ballot::restarted`.
     pub has_caught_up: bool,
     /// The last attempt to save the identity has failed, so the member cannot make a promise.
@@ -19,7 +19,7 @@ pub(super) struct Evidence {
     acknowledged: Option<Lsn>,
 }
 
-impl Evidence {
+impl OwnEvidence {
     /// The position for a renewal in this epoch.
     pub fn acknowledged_in(&self, epoch: Epoch) -> Option<Lsn> {
         if self.epoch == epoch { self.acknowledged } else { None }

@@ -20,7 +20,7 @@ pub struct CheckOrder {
 
 /// One check whether a new session opens and, on a primary, whether commits complete.
 #[derive(Clone, Debug)]
-pub struct Check {
+pub struct ClientCheck {
     pub pid: i32,
     pub started_at: BootInstant,
     pub result: CheckResult,
@@ -92,7 +92,7 @@ pub(super) struct Health {
 }
 
 impl Health {
-    fn note(&mut self, check: Check, now: BootInstant) {
+    fn note(&mut self, check: ClientCheck, now: BootInstant) {
         self.first_at.get_or_insert(check.started_at);
         let earlier = self.failing.take();
         match check.result {
@@ -147,7 +147,7 @@ impl Member {
         })
     }
 
-    pub(super) fn checked(&mut self, check: Check) {
+    pub(super) fn checked(&mut self, check: ClientCheck) {
         let is_ordered = self.check_order().is_some_and(|order| order.pid == check.pid);
         if is_ordered && check.started_at >= self.unchecked_until {
             if let Some(epoch) = self.postgres.primary_epoch() {
@@ -243,7 +243,7 @@ mod tests {
             (9, 11, failed(), Some(2)),
             (12, 12, CheckResult::Passed, None),
         ] {
-            health.note(Check { pid: 1, started_at: at(began), result }, at(ended));
+            health.note(ClientCheck { pid: 1, started_at: at(began), result }, at(ended));
             let found = health.failing.as_ref().map(|failing| failing.lasted.as_secs());
             assert_eq!(found, lasted, "after {ended} s");
         }

@@ -1,6 +1,6 @@
 //! What a member and its host exchange.
 //!
-//! The host is the machine with its disk, guard, PostgreSQL and network. It reports [`Event`]s and carries out
+//! The host is the machine with its disk, guard, PostgreSQL and network. It reports [`HostEvent`]s and carries out
 //! [`Effect`]s. A request that fails, or whose result is unknown, is answered by a [`Diagnostic`], which proves
 //! nothing.
 
@@ -26,7 +26,7 @@ use crate::text::Diagnostic;
 pub type TaskId = u64;
 
 #[derive(Clone, Debug)]
-pub enum Event {
+pub enum HostEvent {
     /// The state of the replicated log has changed.
     Applied(Arc<ClusterState>),
     /// The last status of each other member.
@@ -51,7 +51,7 @@ pub enum Event {
     },
     Probed(Probe),
     /// See `Member::check_order`.
-    Checked(super::health::Check),
+    Checked(super::health::ClientCheck),
     /// The agent cannot open a session, but has found this in the server's data directory.
     SeenOnDisk {
         pid: i32,
@@ -66,7 +66,7 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Carry out the next request of a task, and report the result.
-    Ask { task: TaskId, request: Request },
+    Ask { task: TaskId, request: HostRequest },
     /// Abort the present request of a task. It may still take effect, but no answer is expected.
     Abort(TaskId),
     /// For logs: the WAL on disk ends before a position that it had reached, so the data gets a new id.
@@ -201,7 +201,7 @@ pub struct ServerStatus {
 
 /// A request to the host. Each can be repeated after a crash at any point.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum HostRequest {
     /// Replace the identity file, and flush it to disk.
     Save(Identity),
     Arm(Arming),

@@ -61,7 +61,7 @@ impl Origin {
 
 /// A change of the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum IdentityChange {
     /// Raises the promise to this epoch.
     Promise(Epoch),
     /// PostgreSQL was promoted by hand to this timeline.
@@ -100,46 +100,48 @@ impl Identity {
         Self { data_id, promise, ..Self::default() }
     }
 
-    fn with(mut self, change: Change) -> Self {
+    fn with(mut self, change: IdentityChange) -> Self {
         match change {
-            Change::Promise(epoch) => self.promise = self.promise.max(epoch),
-            Change::Foreign(timeline) => self.foreign = timeline,
-            Change::Floor(_) if self.written_by_hand => {}
-            Change::Floor(position) if position.lsn > self.floor.lsn => self.floor = position,
-            Change::Floor(_) => {}
-            Change::NewData(data_id) => {
+            IdentityChange::Promise(epoch) => self.promise = self.promise.max(epoch),
+            IdentityChange::Foreign(timeline) => self.foreign = timeline,
+            IdentityChange::Floor(_) if self.written_by_hand => {}
+            IdentityChange::Floor(position) if position.lsn > self.floor.lsn => {
+                self.floor = position
+            }
+            IdentityChange::Floor(_) => {}
+            IdentityChange::NewData(data_id) => {
                 let Self { group, origin, has_followed, foreign_data_since, .. } = self;
                 let new = Self::new(data_id, self.promise);
                 self = Self { group, origin, has_followed, foreign_data_since, ..new };
             }
-            Change::OtherData(data_id) => {
-                let new = self.with(Change::NewData(data_id));
+            IdentityChange::OtherData(data_id) => {
+                let new = self.with(IdentityChange::NewData(data_id));
                 self = Self { origin: Origin::Unknown, has_followed: false, ..new };
             }
-            Change::LostWal(data_id) => {
-                self = Self { lost_wal: true, ..self.with(Change::OtherData(data_id)) };
+            IdentityChange::LostWal(data_id) => {
+                self = Self { lost_wal: true, ..self.with(IdentityChange::OtherData(data_id)) };
             }
-            Change::WrittenByHand(data_id) => {
+            IdentityChange::WrittenByHand(data_id) => {
                 self =
                     Self { data_id, foreign: self.floor.timeline, written_by_hand: true, ..self };
             }
-            Change::SameWal => self.origin = Origin::Cluster,
-            Change::OtherWal(timeline) => {
+            IdentityChange::SameWal => self.origin = Origin::Cluster,
+            IdentityChange::OtherWal(timeline) => {
                 self.origin = Origin::Other;
                 self.foreign = timeline;
                 self.has_followed = false;
             }
-            Change::Standby => {
+            IdentityChange::Standby => {
                 self.standby = true;
                 self.has_followed = true;
                 self.lost_wal = false;
             }
-            Change::Primary => {
+            IdentityChange::Primary => {
                 let floor = self.floor;
                 let origin = Origin::Cluster;
-                self = Self { floor, origin, ..self.with(Change::NewData(self.data_id)) };
+                self = Self { floor, origin, ..self.with(IdentityChange::NewData(self.data_id)) };
             }
-            Change::Group(group) => {
+            IdentityChange::Group(group) => {
                 if self.is_of_other_group(group) {
                     self.promise = Epoch(0);
                     self.foreign_data_since = None;
@@ -147,12 +149,12 @@ impl Identity {
                 }
                 self.group = group;
             }
-            Change::Successor(group) => self.group = group,
-            Change::ForeignData(epoch) if self.foreign_data_since < Some(epoch) => {
+            IdentityChange::Successor(group) => self.group = group,
+            IdentityChange::ForeignData(epoch) if self.foreign_data_since < Some(epoch) => {
                 self.foreign_data_since = Some(epoch);
                 self.doubt_origin();
             }
-            Change::ForeignData(_) => {}
+            IdentityChange::ForeignData(_) => {}
         }
         self
     }
@@ -189,7 +191,7 @@ impl Identity {
 pub(super) struct DurableIdentity {
     current: Identity,
     /// The change that is being saved, and the record with it.
-    saving: Option<(Change, Identity)>,
+    saving: Option<(IdentityChange, Identity)>,
 }
 
 impl DurableIdentity {
@@ -206,9 +208,11 @@ impl DurableIdentity {
     }
 
     /// The record that must be saved for this change; `None` if the one on disk already includes it.
-    pub fn begin(&mut self, change: Change) -> Option<Identity> {
-        let renews_id =
-            matches!(change, Change::NewData(_) | Change::OtherData(_) | Change::LostWal(_));
+    pub fn begin(&mut self, change: IdentityChange) -> Option<Identity> {
+        let renews_id = matches!(
+            change,
+            IdentityChange::NewData(_) | IdentityChange::OtherData(_) | IdentityChange::LostWal(_)
+        );
         if renews_id && !safety_rules().data_id {
             return None;
         }
@@ -226,7 +230,7 @@ impl DurableIdentity {
     }
 
     /// The host has saved the record, or has failed to. Returns the change.
-    pub fn save_ended(&mut self, saved: bool) -> Option<Change> {
+    pub fn save_ended(&mut self, saved: bool) -> Option<IdentityChange> {
         let (change, wanted) = self.saving.take()?;
         if saved {
             self.current = wanted;
@@ -248,39 +252,51 @@ mod tests {
     fn record_changes_only_when_it_was_saved() {
         let mut identity = DurableIdentity::new(Identity::new(DataId(7), Epoch(1)));
         for saved in [false, true] {
-            assert!(identity.begin(Change::Promise(Epoch(2))).is_some(), "not on disk yet");
+            assert!(identity.begin(IdentityChange::Promise(Epoch(2))).is_some(), "not on disk yet");
             assert_eq!(identity.get().promise, Epoch(1));
             identity.save_ended(saved);
         }
         assert_eq!(identity.get().promise, Epoch(2));
-        assert_eq!(identity.begin(Change::Promise(Epoch(1))), None, "a promise never decreases");
-        let fresh = identity.begin(Change::NewData(DataId(8))).expect("a new record");
+        assert_eq!(
+            identity.begin(IdentityChange::Promise(Epoch(1))),
+            None,
+            "a promise never decreases"
+        );
+        let fresh = identity.begin(IdentityChange::NewData(DataId(8))).expect("a new record");
         assert_eq!((fresh.promise, fresh.floor), (Epoch(2), Position::default()));
     }
 
     #[test]
     fn a_promise_is_valid_only_in_the_group_in_which_it_was_made() {
         let unknown = Identity::new(DataId(7), Epoch(40));
-        let first = unknown.with(Change::Group(ClusterId(1)));
+        let first = unknown.with(IdentityChange::Group(ClusterId(1)));
         assert_eq!(first.promise, Epoch(40), "a record of an older version has no group");
-        let renewed = first.with(Change::NewData(DataId(8))).with(Change::Group(ClusterId(1)));
+        let renewed = first
+            .with(IdentityChange::NewData(DataId(8)))
+            .with(IdentityChange::Group(ClusterId(1)));
         assert_eq!((renewed.group, renewed.promise), (ClusterId(1), Epoch(40)));
-        assert_eq!(renewed.with(Change::Group(ClusterId(2))).promise, Epoch(0));
+        assert_eq!(renewed.with(IdentityChange::Group(ClusterId(2))).promise, Epoch(0));
     }
 
     #[test]
     fn data_must_be_compared_again_in_another_group_and_after_a_loss_of_wal() {
         let (first, second) = (ClusterId(1), ClusterId(2));
-        let found = Identity::new(DataId(7), Epoch(0)).with(Change::Group(first));
+        let found = Identity::new(DataId(7), Epoch(0)).with(IdentityChange::Group(first));
         assert!(!found.descends_from(first));
         let upgraded: Identity = serde_json::from_str(r#"{"promise":3}"#).unwrap();
-        assert!(upgraded.with(Change::Group(first)).descends_from(first));
-        for change in [Change::SameWal, Change::Primary] {
-            let known = found.with(change).with(Change::Group(first));
+        assert!(upgraded.with(IdentityChange::Group(first)).descends_from(first));
+        for change in [IdentityChange::SameWal, IdentityChange::Primary] {
+            let known = found.with(change).with(IdentityChange::Group(first));
             assert!(known.descends_from(first) && !known.descends_from(second), "{change:?}");
-            assert!(!known.with(Change::Group(second)).descends_from(second), "{change:?}");
-            assert!(!known.with(Change::LostWal(DataId(9))).descends_from(first), "{change:?}");
-            assert!(!known.with(Change::OtherData(DataId(9))).descends_from(first), "{change:?}");
+            assert!(!known.with(IdentityChange::Group(second)).descends_from(second), "{change:?}");
+            assert!(
+                !known.with(IdentityChange::LostWal(DataId(9))).descends_from(first),
+                "{change:?}"
+            );
+            assert!(
+                !known.with(IdentityChange::OtherData(DataId(9))).descends_from(first),
+                "{change:?}"
+            );
         }
     }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::host::{Effect, Request};
-use super::identity::Change;
-use super::task::{Purpose, Step};
+use super::host::{Effect, HostRequest};
+use super::identity::IdentityChange;
+use super::task::{Purpose, TaskStep};
 use super::{Member, replaces_data};
 use crate::ids::{DataId, Timeline};
 use crate::member::action::Action;
@@ -37,7 +37,7 @@ impl Member {
         self.postgres.inspect = false;
         self.postgres.inspecting_in = attempt;
         let running = self.postgres.pid().is_some();
-        self.begin(Purpose::Inspection, [Step::Ask(Request::Inspect { running })]);
+        self.begin(Purpose::Inspection, [TaskStep::Ask(HostRequest::Inspect { running })]);
     }
 
     fn awaits_first_data(&self) -> bool {
@@ -70,21 +70,21 @@ impl Member {
     }
 
     /// The changes of the identity that must be saved before the result of an inspection is used.
-    pub(super) fn compare_with_identity(&mut self, data: &ClusterData) -> Vec<Change> {
+    pub(super) fn compare_with_identity(&mut self, data: &ClusterData) -> Vec<IdentityChange> {
         let Some(end) = data.disk_end else { return Vec::new() };
         let known = *self.identity();
         let new_id = DataId(self.random.draw());
         if known.has_lost_wal(end) {
             self.effects.push(Effect::WalLost { end, floor: known.floor });
-            return vec![Change::LostWal(new_id), Change::Floor(end)];
+            return vec![IdentityChange::LostWal(new_id), IdentityChange::Floor(end)];
         }
         let by_hand = known.standby && data.was_writable && known.foreign == Timeline(0);
         if !by_hand || !safety_rules().standby_only {
-            vec![Change::Floor(end)]
+            vec![IdentityChange::Floor(end)]
         } else if end.timeline == known.floor.timeline {
-            vec![Change::WrittenByHand(new_id)]
+            vec![IdentityChange::WrittenByHand(new_id)]
         } else {
-            vec![Change::Foreign(end.timeline)]
+            vec![IdentityChange::Foreign(end.timeline)]
         }
     }
 

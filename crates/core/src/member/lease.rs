@@ -18,7 +18,7 @@ const NONCES_KEPT: usize = 64;
 
 /// If one of these fields changes, the age of the leader record is measured from zero again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Key {
+struct RecordKey {
     epoch: Epoch,
     renewals: u64,
     state: Option<LeaseState>,
@@ -31,7 +31,7 @@ struct Key {
 pub struct Lease {
     /// The incarnation of the running guard.
     pub incarnation: Incarnation,
-    key: Key,
+    key: RecordKey,
     record_seen: BootInstant,
     election_seen: BootInstant,
     /// When this process sent each renewal.
@@ -69,7 +69,7 @@ impl Lease {
     pub fn new(incarnation: Incarnation, now: BootInstant) -> Self {
         Self {
             incarnation,
-            key: Key::default(),
+            key: RecordKey::default(),
             record_seen: now,
             election_seen: now,
             sent: BTreeMap::new(),
@@ -94,7 +94,7 @@ impl Lease {
         now: BootInstant,
     ) -> Option<ForGuard> {
         let record = state.leader.as_ref();
-        let key = Key {
+        let key = RecordKey {
             epoch: state.epoch(),
             renewals: record.map_or(0, |record| record.renewals),
             state: record.map(|record| record.state),

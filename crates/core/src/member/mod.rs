@@ -46,13 +46,13 @@ use crate::member::reason::Reason;
 use crate::member::view::{AgentView, Stopping, View};
 use crate::safety_rules::safety_rules;
 use crate::timings::{Timings, holder_limit};
-use evidence::Evidence;
-use host::{Adopted, DiskEvidence, Effect, End, Event, PeerReport, Request, TaskId};
-use identity::{Change, DurableIdentity};
+use evidence::OwnEvidence;
+use host::{Adopted, DiskEvidence, Effect, End, HostEvent, HostRequest, PeerReport, TaskId};
+use identity::{DurableIdentity, IdentityChange};
 pub use identity::{Identity, Origin};
 use lease::{ForGuard, Lease};
 use postgres::Postgres;
-use task::{Purpose, Step, Task};
+use task::{Purpose, Task, TaskStep};
 pub use upgrade::{UpgradeAction, UpgradeStep, UpgradeWork};
 
 /// Probes update the floor at most this often.
@@ -118,7 +118,7 @@ pub struct Member {
     /// The end of a WAL record, from the last probe. It becomes the floor once it is known to be on disk.
     record_end: Position,
     floor_recorded: BootInstant,
-    evidence: Evidence,
+    evidence: OwnEvidence,
     upgrade: UpgradeWork,
     fetch: fetch::FetchView,
     source: source::SourceView,
@@ -152,7 +152,7 @@ impl Member {
             pauses: BTreeMap::new(),
             record_end: Position::default(),
             floor_recorded: now,
-            evidence: Evidence::default(),
+            evidence: OwnEvidence::default(),
             upgrade: UpgradeWork::default(),
             fetch: fetch::FetchView::default(),
             source: source::SourceView::default(),
@@ -170,7 +170,7 @@ impl Member {
     /// Reloads a server that an earlier agent started. That agent may have ended after it wrote the configuration
     /// files, but before the server read them.
     fn reload_adopted(&mut self, pid: i32, at: BootInstant) {
-        let mut task = Task::new(Purpose::Adoption(pid), [Step::Ask(Request::Reload)]);
+        let mut task = Task::new(Purpose::Adoption(pid), [TaskStep::Ask(HostRequest::Reload)]);
         task.not_before = at;
         self.begin_task(task);
     }
@@ -178,7 +178,7 @@ impl Member {
     /// Processes what has happened, decides, and returns what the host must do.
     pub fn step(
         &mut self,
-        events: impl IntoIterator<Item = Event>,
+        events: impl IntoIterator<Item = HostEvent>,
         now: BootInstant,
     ) -> Vec<Effect> {
         self.now = now;
@@ -227,47 +227,49 @@ impl Member {
         self.decision.wake_at.into_iter().chain(later.filter(|at| *at > self.now)).min()
     }
 
-    fn process(&mut self, event: Event) {
+    fn process(&mut self, event: HostEvent) {
         let now = self.now;
         match event {
-            Event::Applied(state) => self.observe_state(state),
-            Event::Peers(peers) => self.peers = peers,
-            Event::ServerExited { pid } => self.postgres.server_exited(pid, now),
-            Event::DeadlineFired { new_incarnation } => {
+            HostEvent::Applied(state) => self.observe_state(state),
+            HostEvent::Peers(peers) => self.peers = peers,
+            HostEvent::ServerExited { pid } => self.postgres.server_exited(pid, now),
+            HostEvent::DeadlineFired { new_incarnation } => {
                 self.lease.incarnation = new_incarnation;
                 self.lease.lose();
                 self.postgres.exited(now);
                 // A start that was already requested can still take effect.
-                let starts = |task: &Task| matches!(task.asked, Some(Request::Start(_)));
+                let starts = |task: &Task| matches!(task.asked, Some(HostRequest::Start(_)));
                 if self.tasks.values().any(starts) {
                     self.begin_job(&Action::Kill);
                 } else if !self.job().is_some_and(replaces_data) {
                     self.abort_job();
                 }
             }
-            Event::Support(report) => {
+            HostEvent::Support(report) => {
                 if self.support.is_suspended && !report.is_suspended {
                     self.resumed = now;
                 }
                 self.support = report;
             }
-            Event::Terminate { fast } => {
+            HostEvent::Terminate { fast } => {
                 if self.stopping == Stopping::No {
                     self.stopping_since = now;
                 }
                 self.stopping = if fast { Stopping::Fast } else { Stopping::Orderly };
             }
-            Event::RestoreReady { keep_old } => self.use_restored_data(keep_old),
+            HostEvent::RestoreReady { keep_old } => self.use_restored_data(keep_old),
             // The member does not know this server: its start took effect after it was aborted.
-            Event::Probed(probe) if self.job().is_none() && self.postgres.is_unknown(probe.pid) => {
+            HostEvent::Probed(probe)
+                if self.job().is_none() && self.postgres.is_unknown(probe.pid) =>
+            {
                 self.begin_job(&Action::Kill);
             }
             // A suspended server does not hang.
-            Event::Probed(probe)
+            HostEvent::Probed(probe)
                 if self.support.is_suspended || probe.started_at < self.resumed => {}
-            Event::Probed(probe) => {
+            HostEvent::Probed(probe) => {
                 if self.postgres.probed(probe, now) {
-                    self.begin(Purpose::Cleanup, [Step::Ask(Request::RemoveOldData)]);
+                    self.begin(Purpose::Cleanup, [TaskStep::Ask(HostRequest::RemoveOldData)]);
                 }
                 self.record_floor();
                 self.collect_evidence();
@@ -278,12 +280,12 @@ impl Member {
                     self.source.streamed(self.now);
                 }
             }
-            Event::Checked(check) => self.checked(check),
-            Event::SeenOnDisk { pid, evidence } if self.postgres.pid() == Some(pid) => {
+            HostEvent::Checked(check) => self.checked(check),
+            HostEvent::SeenOnDisk { pid, evidence } if self.postgres.pid() == Some(pid) => {
                 self.seen_on_disk(evidence);
             }
-            Event::SeenOnDisk { .. } => {}
-            Event::Answered { task, result } => self.answered(task, result),
+            HostEvent::SeenOnDisk { .. } => {}
+            HostEvent::Answered { task, result } => self.answered(task, result),
         }
     }
 
@@ -345,16 +347,16 @@ impl Member {
         let group = self.state.cluster_id;
         let change = if group != ClusterId(0) && group != self.identity().group {
             if self.group_of_data() == group {
-                Change::Group(group)
+                IdentityChange::Group(group)
             } else {
-                Change::Successor(group)
+                IdentityChange::Successor(group)
             }
         } else if let Some(epoch) = self.unrecorded_foreign_data() {
-            Change::ForeignData(epoch)
+            IdentityChange::ForeignData(epoch)
         } else {
             return;
         };
-        let mut task = Task::new(Purpose::Group, [Step::Record(change)]);
+        let mut task = Task::new(Purpose::Group, [TaskStep::Record(change)]);
         task.not_before = at;
         self.begin_task(task);
     }
@@ -368,12 +370,12 @@ impl Member {
             return;
         }
         let change = match floor {
-            _ if self.has_become_standby() => Change::Standby,
-            Some(floor) if safety_rules().floor => Change::Floor(floor),
+            _ if self.has_become_standby() => IdentityChange::Standby,
+            Some(floor) if safety_rules().floor => IdentityChange::Floor(floor),
             _ => return,
         };
         self.floor_recorded = self.now;
-        self.begin(Purpose::Floor, [Step::Record(change)]);
+        self.begin(Purpose::Floor, [TaskStep::Record(change)]);
     }
 
     /// The end of a record that is on disk, if it is beyond the recorded floor. Call this after each probe.
@@ -408,18 +410,18 @@ impl Member {
             holder_limit(state.settings.profile, Duration::from_millis(ttl_ms))
         };
         let request = match self.lease.process_state(state, &self.config.me, limit, self.now) {
-            Some(ForGuard::Arm(arming)) => Some(Request::Arm(arming)),
+            Some(ForGuard::Arm(arming)) => Some(HostRequest::Arm(arming)),
             // While a server is running, the deadline remains as a safeguard, in case the server accepts writes.
             Some(ForGuard::Disarm { lease_lost: true, .. }) if self.postgres.pid().is_some() => {
                 None
             }
             Some(ForGuard::Disarm { epoch, renewals, lease_lost }) => {
-                Some(Request::Disarm { epoch, renewals, lease_lost })
+                Some(HostRequest::Disarm { epoch, renewals, lease_lost })
             }
             None => None,
         };
         if let Some(request) = request {
-            self.begin(Purpose::Deadline, [Step::Ask(request)]);
+            self.begin(Purpose::Deadline, [TaskStep::Ask(request)]);
         }
         let withholds = self.tasks.values().any(|task| match task.purpose {
             Purpose::Job(job) => job == Job::SwitchOver,
@@ -429,7 +431,7 @@ impl Member {
         self.lease.withhold_while(withholds);
     }
 
-    fn begin(&mut self, purpose: Purpose, steps: impl Into<VecDeque<Step>>) {
+    fn begin(&mut self, purpose: Purpose, steps: impl Into<VecDeque<TaskStep>>) {
         self.begin_task(Task::new(purpose, steps));
     }
 
@@ -473,7 +475,7 @@ impl Member {
         })
     }
 
-    fn own_record<'a>(&self, state: &'a ClusterState) -> Option<&'a crate::cluster::Member> {
+    fn own_record<'a>(&self, state: &'a ClusterState) -> Option<&'a crate::cluster::MemberRecord> {
         state.members.get(&self.config.me).filter(|member| member.node_id == self.config.node_id)
     }
 

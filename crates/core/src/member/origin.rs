@@ -2,10 +2,10 @@
 //! when a copy replaces it (rule S10).
 
 use super::Member;
-use super::answers::Next;
-use super::host::{Request, TaskId};
-use super::identity::Change;
-use super::task::{Found, Purpose, Step};
+use super::answers::AfterStep;
+use super::host::{HostRequest, TaskId};
+use super::identity::IdentityChange;
+use super::task::{Found, Purpose, TaskStep};
 use crate::ids::{ClusterId, DataId, Epoch, MemberName, Position};
 use crate::member::view::DataView;
 use crate::safety_rules::safety_rules;
@@ -33,12 +33,12 @@ impl Member {
         self.state.foreign_data_since.filter(|epoch| Some(*epoch) > recorded)
     }
 
-    pub(super) fn check_origin(&self, source: MemberName, fork: Option<Position>) -> Next {
+    pub(super) fn check_origin(&self, source: MemberName, fork: Option<Position>) -> AfterStep {
         // A standby cluster has no primary to compare with. That is done after its promotion.
         if self.has_data_of_cluster() || self.state.is_standby_cluster() {
-            return Next::Done;
+            return AfterStep::Done;
         }
-        Next::Ask(Request::CompareWal { source, fork })
+        AfterStep::Ask(HostRequest::CompareWal { source, fork })
     }
 
     /// Records the result of a comparison. If the WAL differs, the task fails, and the next decision is to copy.
@@ -50,11 +50,15 @@ impl Member {
         same: Option<bool>,
     ) -> Result<(), Diagnostic> {
         match same {
-            Some(true) => self.push_front(id, Step::Record(Change::SameWal)),
+            Some(true) => self.push_front(id, TaskStep::Record(IdentityChange::SameWal)),
             Some(false) => {
                 let timeline = fork.unwrap_or(self.status().position).timeline;
                 let why = format!("the WAL on timeline {timeline} differs from that of {source}");
-                self.fail_after(id, Step::Record(Change::OtherWal(timeline)), Diagnostic(why));
+                self.fail_after(
+                    id,
+                    TaskStep::Record(IdentityChange::OtherWal(timeline)),
+                    Diagnostic(why),
+                );
             }
             // A rewind would overwrite the data. A copy replaces it instead, and keeps it.
             None if fork.is_some() => {
@@ -76,11 +80,13 @@ impl Member {
         if is_idle && is_decided && !self.runs(Purpose::Restore) {
             self.abort(Purpose::Inspection);
             self.postgres.data = DataView::Unknown;
-            let new_id = Step::Record(Change::OtherData(DataId(self.random.draw())));
+            let new_id = TaskStep::Record(IdentityChange::OtherData(DataId(self.random.draw())));
             let new_id = safety_rules().restore_id.then_some(new_id);
             // A start that was aborted can still take effect, until the guard has answered a later request.
-            let mut steps = vec![Step::Ask(Request::Kill)];
-            steps.extend(new_id.into_iter().chain([Step::Ask(Request::UseCopy { keep_old })]));
+            let mut steps = vec![TaskStep::Ask(HostRequest::Kill)];
+            steps.extend(
+                new_id.into_iter().chain([TaskStep::Ask(HostRequest::UseCopy { keep_old })]),
+            );
             self.begin(Purpose::Restore, steps);
         }
     }
@@ -92,14 +98,14 @@ impl Member {
         data_id: DataId,
         keep_old: bool,
         found: &Found,
-    ) -> Next {
+    ) -> AfterStep {
         let keep_old = keep_old || !found.wal_saved || !self.has_data_of_cluster();
         // The data of a source has an unknown origin, too: another copy may follow that differs from it.
         if !found.is_restored && !found.is_of_source {
-            self.push_front(id, Step::Record(Change::SameWal));
+            self.push_front(id, TaskStep::Record(IdentityChange::SameWal));
         }
-        self.push_front(id, Step::Ask(Request::UseCopy { keep_old }));
-        self.push_front(id, Step::Record(Change::OtherData(data_id)));
-        Next::Done
+        self.push_front(id, TaskStep::Ask(HostRequest::UseCopy { keep_old }));
+        self.push_front(id, TaskStep::Record(IdentityChange::OtherData(data_id)));
+        AfterStep::Done
     }
 }

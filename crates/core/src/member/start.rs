@@ -1,9 +1,9 @@
 //! Whether a standby starts isolated, which is usual, or connected to the leader, and who can connect to it.
 
 use super::Member;
-use super::host::{Access, Request, Start, TaskId, Upstream};
-use super::identity::Change;
-use super::task::Step;
+use super::host::{Access, HostRequest, Start, TaskId, Upstream};
+use super::identity::IdentityChange;
+use super::task::TaskStep;
 use crate::cluster::activity::job::Job;
 use crate::ids::{Epoch, Lsn};
 use crate::member::cascade::WalSource;
@@ -40,9 +40,10 @@ impl Member {
         };
         let data_id = self.identity().data_id;
         let upstream = Some(Upstream { leader, epoch, source, data_id });
-        let start = Request::Start(Start { upstream, ..Start::default() });
+        let start = HostRequest::Start(Start { upstream, ..Start::default() });
         if let Some(task) = self.tasks.get_mut(&id) {
-            task.steps = [Step::Record(Change::Promise(epoch)), Step::Ask(start)].into();
+            task.steps =
+                [TaskStep::Record(IdentityChange::Promise(epoch)), TaskStep::Ask(start)].into();
         }
         Ok(())
     }

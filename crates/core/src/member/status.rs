@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::host::{Request, ServerStatus};
+use super::host::{HostRequest, ServerStatus};
 use super::task::Purpose;
 use super::{Identity, Member};
 use crate::cluster::Ballot;
@@ -260,7 +260,9 @@ impl Member {
     /// Why this is not possible now.
     pub fn reinit_at_once(&mut self) -> Result<(), LocalRefusal> {
         let mut asked = self.tasks.values().filter_map(|task| task.asked.as_ref());
-        if !asked.any(|request| matches!(request, Request::Copy { .. } | Request::Rewind { .. })) {
+        if !asked
+            .any(|request| matches!(request, HostRequest::Copy { .. } | HostRequest::Rewind { .. }))
+        {
             return self.reinit();
         }
         self.request_copy().inspect(|()| self.begin_job(&Action::Kill))

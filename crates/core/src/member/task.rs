@@ -5,8 +5,8 @@
 
 use std::collections::VecDeque;
 
-use super::host::{Request, Start, Upstream};
-use super::identity::Change;
+use super::host::{HostRequest, Start, Upstream};
+use super::identity::IdentityChange;
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::ProposalKind;
 use crate::cluster::{Ballot, Ineligible};
@@ -58,10 +58,10 @@ impl ProposalKind {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    Ask(Request),
+pub(super) enum TaskStep {
+    Ask(HostRequest),
     /// Make a change of the identity durable.
-    Record(Change),
+    Record(IdentityChange),
     /// Propose a ballot with the position that was found.
     CastBallot {
         epoch: Epoch,
@@ -116,9 +116,9 @@ pub(super) struct Found {
 #[derive(Clone, Debug)]
 pub(super) struct Task {
     pub purpose: Purpose,
-    pub steps: VecDeque<Step>,
+    pub steps: VecDeque<TaskStep>,
     /// The request that the host is carrying out.
-    pub asked: Option<Request>,
+    pub asked: Option<HostRequest>,
     /// The next step is taken at this time at the earliest.
     pub not_before: BootInstant,
     pub found: Found,
@@ -129,7 +129,7 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub fn new(purpose: Purpose, steps: impl Into<VecDeque<Step>>) -> Self {
+    pub fn new(purpose: Purpose, steps: impl Into<VecDeque<TaskStep>>) -> Self {
         Self {
             purpose,
             steps: steps.into(),
@@ -147,63 +147,68 @@ pub(super) fn job(
     action: &Action,
     data_id: DataId,
     new_id: impl FnOnce() -> DataId,
-) -> Option<(Job, Vec<Step>)> {
-    use Step::{Ask, Record};
-    let stop = [Ask(Request::FindServer), Ask(Request::ShutDown { is_urgent: true })];
-    let start = |primary_epoch| Ask(Request::Start(Start { primary_epoch, ..Start::default() }));
-    let promise = |epoch| Record(Change::Promise(epoch));
-    let primary = Record(Change::Primary);
+) -> Option<(Job, Vec<TaskStep>)> {
+    use TaskStep::{Ask, Record};
+    let stop = [Ask(HostRequest::FindServer), Ask(HostRequest::ShutDown { is_urgent: true })];
+    let start =
+        |primary_epoch| Ask(HostRequest::Start(Start { primary_epoch, ..Start::default() }));
+    let promise = |epoch| Record(IdentityChange::Promise(epoch));
+    let primary = Record(IdentityChange::Primary);
     Some(match action.clone() {
-        Action::Kill => (Job::Kill, vec![Ask(Request::Kill)]),
+        Action::Kill => (Job::Kill, vec![Ask(HostRequest::Kill)]),
         Action::Stop => (Job::Stop, stop.into()),
         Action::StopToRestart => (Job::Restart, stop.into()),
         Action::AddWal(fetch) => {
-            (Job::AddWal, [&stop[..], &[Ask(Request::AddWal(fetch))]].concat())
+            (Job::AddWal, [&stop[..], &[Ask(HostRequest::AddWal(fetch))]].concat())
         }
-        Action::StartIsolated => (Job::Start, vec![Ask(Request::FindMissingWal), start(None)]),
+        Action::StartIsolated => (Job::Start, vec![Ask(HostRequest::FindMissingWal), start(None)]),
         Action::StartInPlace { epoch } => (Job::StartInPlace, vec![primary, start(Some(epoch))]),
         Action::Initdb { .. } => {
-            (Job::Initdb, vec![Record(Change::NewData(new_id())), Ask(Request::Initdb)])
+            (Job::Initdb, vec![Record(IdentityChange::NewData(new_id())), Ask(HostRequest::Initdb)])
         }
         Action::Promise { epoch } => (
             Job::Promise,
-            vec![promise(epoch), Ask(Request::FindServer), Ask(Request::EndWalReceiver { epoch })],
+            vec![
+                promise(epoch),
+                Ask(HostRequest::FindServer),
+                Ask(HostRequest::EndWalReceiver { epoch }),
+            ],
         ),
         Action::Promote { epoch, timeline } => {
-            let promote = Step::Promote { epoch, timeline };
-            (Job::Promote, vec![Ask(Request::BlockClients), primary, promote])
+            let promote = TaskStep::Promote { epoch, timeline };
+            (Job::Promote, vec![Ask(HostRequest::BlockClients), primary, promote])
         }
         Action::Follow { leader, epoch, source } => {
-            let check = Step::CheckOrigin { source: leader.clone(), fork: None };
+            let check = TaskStep::CheckOrigin { source: leader.clone(), fork: None };
             let upstream = Upstream { leader, epoch, source, data_id };
-            (Job::Follow, vec![promise(epoch), check, Ask(Request::Follow(upstream))])
+            (Job::Follow, vec![promise(epoch), check, Ask(HostRequest::Follow(upstream))])
         }
         Action::Rewind { source, epoch, fork } => {
-            let prepare = Request::PrepareRewind { source: source.clone(), epoch, fork };
-            let check = Step::CheckOrigin { source: source.clone(), fork: Some(fork) };
-            let new_data = Record(Change::NewData(new_id()));
-            let rewind = Request::Rewind { source, fork };
+            let prepare = HostRequest::PrepareRewind { source: source.clone(), epoch, fork };
+            let check = TaskStep::CheckOrigin { source: source.clone(), fork: Some(fork) };
+            let new_data = Record(IdentityChange::NewData(new_id()));
+            let rewind = HostRequest::Rewind { source, fork };
             (Job::Rewind, vec![check, Ask(prepare), new_data, Ask(rewind)])
         }
         Action::Clone { source, epoch } => {
             let copy = [
-                Ask(Request::Copy { source, epoch }),
-                Step::UseCopy { data_id: new_id(), keep_old: false },
+                Ask(HostRequest::Copy { source, epoch }),
+                TaskStep::UseCopy { data_id: new_id(), keep_old: false },
             ];
             (Job::Clone, stop.into_iter().chain(copy).collect())
         }
         Action::PreparePrimary { epoch } => {
-            (Job::Prepare, vec![Ask(Request::PreparePrimary { epoch })])
+            (Job::Prepare, vec![Ask(HostRequest::PreparePrimary { epoch })])
         }
         Action::SetSynchronousStandbys { epoch, commits } => {
-            (Job::Sync, vec![Ask(Request::SetCommitQuorum { epoch, commits })])
+            (Job::Sync, vec![Ask(HostRequest::SetCommitQuorum { epoch, commits })])
         }
-        Action::AdmitClients { .. } => (Job::AdmitClients, vec![Ask(Request::AdmitClients)]),
+        Action::AdmitClients { .. } => (Job::AdmitClients, vec![Ask(HostRequest::AdmitClients)]),
         Action::SwitchOver { epoch, to } => {
-            let transfer = Step::Transfer { epoch, to: to.clone() };
+            let transfer = TaskStep::Transfer { epoch, to: to.clone() };
             (
                 Job::SwitchOver,
-                vec![Ask(Request::HandOver { epoch, to, must_stop: false }), transfer],
+                vec![Ask(HostRequest::HandOver { epoch, to, must_stop: false }), transfer],
             )
         }
         Action::Upgrade { id, action } => super::upgrade::job(id, action, data_id, new_id),

@@ -1,9 +1,9 @@
 //! A member's work in a major upgrade: its requests to the host, and what it remembers of their results.
 
 use super::Member;
-use super::host::{Answer, Request};
-use super::identity::Change;
-use super::task::Step;
+use super::host::{Answer, HostRequest};
+use super::identity::IdentityChange;
+use super::task::TaskStep;
 use crate::cluster::activity::job::Job;
 use crate::cluster::upgrade::Bundle;
 use crate::ids::{BootInstant, DataId, Epoch};
@@ -77,15 +77,16 @@ pub(super) fn job(
     action: UpgradeAction,
     data_id: DataId,
     new_id: impl FnOnce() -> DataId,
-) -> (Job, Vec<Step>) {
-    let ask = |step| Step::Ask(Request::Upgrade { id, step });
+) -> (Job, Vec<TaskStep>) {
+    let ask = |step| TaskStep::Ask(HostRequest::Upgrade { id, step });
     // A start that was aborted can still take effect, until the guard has answered a later request. The promise
     // shows the next agent that the data belongs to a later state than it may have applied (rule U4).
-    let swap = |epoch, changes: &[Change], step| {
-        let first = [Step::Record(Change::Promise(epoch)), Step::Ask(Request::Kill)];
+    let swap = |epoch, changes: &[IdentityChange], step| {
+        let first =
+            [TaskStep::Record(IdentityChange::Promise(epoch)), TaskStep::Ask(HostRequest::Kill)];
         first
             .into_iter()
-            .chain(changes.iter().copied().map(Step::Record))
+            .chain(changes.iter().copied().map(TaskStep::Record))
             .chain([ask(step)])
             .collect()
     };
@@ -94,23 +95,29 @@ pub(super) fn job(
             (Job::Convert, vec![ask(UpgradeStep::Stop), ask(UpgradeStep::Convert)])
         }
         UpgradeAction::Link => {
-            let stop = [Request::FindServer, Request::ShutDown { is_urgent: true }].map(Step::Ask);
+            let stop = [HostRequest::FindServer, HostRequest::ShutDown { is_urgent: true }]
+                .map(TaskStep::Ask);
             (Job::Link, [stop, [UpgradeStep::FindCheckpoint, UpgradeStep::Link].map(ask)].concat())
         }
         UpgradeAction::AddFiles { as_links } => {
             (Job::AddFiles, vec![ask(UpgradeStep::AddFiles { as_links })])
         }
         // The election quorum names the data by its present id.
-        UpgradeAction::Swap { epoch, keep_old } => {
-            (Job::Swap, swap(epoch, &[Change::NewData(data_id)], UpgradeStep::Swap { keep_old }))
-        }
+        UpgradeAction::Swap { epoch, keep_old } => (
+            Job::Swap,
+            swap(epoch, &[IdentityChange::NewData(data_id)], UpgradeStep::Swap { keep_old }),
+        ),
         UpgradeAction::FindOld { is_in_use } => {
-            let proof = is_in_use.then_some(Step::Record(Change::SameWal));
+            let proof = is_in_use.then_some(TaskStep::Record(IdentityChange::SameWal));
             (Job::FindOld, [ask(UpgradeStep::FindOld)].into_iter().chain(proof).collect())
         }
         UpgradeAction::SwapBack { epoch } => (
             Job::Swap,
-            swap(epoch, &[Change::NewData(new_id()), Change::SameWal], UpgradeStep::SwapBack),
+            swap(
+                epoch,
+                &[IdentityChange::NewData(new_id()), IdentityChange::SameWal],
+                UpgradeStep::SwapBack,
+            ),
         ),
     }
 }

@@ -2,9 +2,9 @@ use std::fmt::{Display, Formatter, Result};
 
 use crate::cluster::backup::catalog::Flaw;
 use crate::cluster::backup::progress::{Phase, TaskProgress};
-use crate::cluster::backup::{BackupConflict, Done, Task};
+use crate::cluster::backup::{BackupConflict, Done, StoreTask};
 
-impl Display for Task {
+impl Display for StoreTask {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str(match self {
             Self::Backup { full: true } => "full backup",

@@ -152,7 +152,7 @@ impl Event {
                 format!("the {task} on {member} failed: {why}")
             }
             E::ArchiveLeftBehind { bytes } => {
-                crate::progress::Step::ArchiveLeftBehind { bytes: *bytes }.to_string()
+                crate::progress::ProgressStep::ArchiveLeftBehind { bytes: *bytes }.to_string()
             }
             E::ArchiveGap { from, to } => format!("the archive lacks the WAL from {from} to {to}"),
             _ => String::new(),

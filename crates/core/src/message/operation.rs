@@ -7,8 +7,8 @@ use crate::cluster::operation::{
     Unchanged, WaitingFor,
 };
 use crate::cluster::standby_cluster::Risk;
-use crate::forecast::{Check, Found, PossibleLoss, Precondition};
-use crate::progress::Step;
+use crate::forecast::{Check, CheckDetail, PossibleLoss, Precondition};
+use crate::progress::ProgressStep;
 
 /// Programs compare these texts: the field `what` of `howdah audit -o json`.
 impl Display for Operation {
@@ -75,7 +75,7 @@ impl Operation {
     }
 }
 
-impl Display for Step {
+impl Display for ProgressStep {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::HandoverRequested { from, to } => {
@@ -482,7 +482,7 @@ impl Display for crate::cluster::operation::Unhealthy {
     }
 }
 
-impl Display for Found {
+impl Display for CheckDetail {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::Nothing => Ok(()),

@@ -4,9 +4,9 @@ use std::fmt::{Display, Formatter, Result};
 
 use crate::cluster::ClusterState;
 use crate::cluster::activity::applying::{Applying, Stage};
-use crate::cluster::activity::sequence::{Kind, Step, Task};
+use crate::cluster::activity::sequence::{SequenceKind, SequenceStep, SequenceTask};
 
-impl Display for Kind {
+impl Display for SequenceKind {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str(match self {
             Self::Restart => "restart",
@@ -17,18 +17,24 @@ impl Display for Kind {
     }
 }
 
-impl Display for Step {
+impl Display for SequenceStep {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let member = &self.member;
         match (&self.task, self.start.is_some()) {
-            (Task::HandOver | Task::RestartPostgres { .. }, false) => {
+            (SequenceTask::HandOver | SequenceTask::RestartPostgres { .. }, false) => {
                 write!(f, "waiting until {member} can be stopped safely")
             }
-            (Task::HandOver, true) => write!(f, "{member} hands over, and becomes a standby"),
-            (Task::TakeOver, _) => write!(f, "{member} becomes the leader again"),
-            (Task::CatchUp | Task::Replay, _) => write!(f, "waiting until {member} has caught up"),
-            (Task::RestartPostgres { .. }, true) => write!(f, "{member} restarts its PostgreSQL"),
-            (Task::RestartAgent { .. }, _) => write!(f, "{member} restarts its agent"),
+            (SequenceTask::HandOver, true) => {
+                write!(f, "{member} hands over, and becomes a standby")
+            }
+            (SequenceTask::TakeOver, _) => write!(f, "{member} becomes the leader again"),
+            (SequenceTask::CatchUp | SequenceTask::Replay, _) => {
+                write!(f, "waiting until {member} has caught up")
+            }
+            (SequenceTask::RestartPostgres { .. }, true) => {
+                write!(f, "{member} restarts its PostgreSQL")
+            }
+            (SequenceTask::RestartAgent { .. }, _) => write!(f, "{member} restarts its agent"),
         }
     }
 }

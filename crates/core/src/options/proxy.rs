@@ -6,7 +6,7 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    pub listen: BTreeMap<Kind, SocketAddr>,
+    pub listen: BTreeMap<PortKind, SocketAddr>,
     pub limits: Limits,
     /// The networks from which clients may connect. Empty: all.
     pub allowlist: Vec<Network>,
@@ -16,7 +16,7 @@ pub struct Options {
 
 /// The purpose of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum PortKind {
     /// Routes to the primary.
     Write,
     /// Routes to a standby or, if `primary_reads` permits it, to the primary.
@@ -25,15 +25,15 @@ pub enum Kind {
     Any,
 }
 
-impl Kind {
-    pub const ALL: [Kind; 3] = [Kind::Write, Kind::Read, Kind::Any];
+impl PortKind {
+    pub const ALL: [PortKind; 3] = [PortKind::Write, PortKind::Read, PortKind::Any];
 
     /// The name in the configuration and in metrics.
     pub fn name(self) -> &'static str {
         match self {
-            Kind::Write => "read_write",
-            Kind::Read => "read_only",
-            Kind::Any => "any",
+            PortKind::Write => "read_write",
+            PortKind::Read => "read_only",
+            PortKind::Any => "any",
         }
     }
 }

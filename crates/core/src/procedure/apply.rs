@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::{Memory, Next, Procedure};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::activity::applying::{Applying, Changes, Stage};
 use crate::cluster::activity::sequence::Sequence;
 use crate::cluster::command::{AdvanceApply, BeginRemoval};
@@ -68,7 +68,7 @@ impl Changes {
             },
             Stage::Removal => self.removal(view, backup_host),
             Stage::Restart if !self.restart => Work::Done,
-            Stage::Restart if !view.state.permits(Request::Restart) => Work::Wait,
+            Stage::Restart if !view.state.permits(ActivityRequest::Restart) => Work::Wait,
             Stage::Restart => {
                 Sequence::for_pending_restarts(view).map(Box::new).map_or(Work::Done, Work::Restart)
             }
@@ -107,7 +107,7 @@ impl Changes {
 fn provision(view: &ClusterView<'_>, objects: Objects) -> Work {
     match view.why_not_serving() {
         // Until its promotion, a standby cluster has the roles and databases of its source.
-        _ if objects.is_empty() || !view.state.permits(Request::Provision) => Work::Done,
+        _ if objects.is_empty() || !view.state.permits(ActivityRequest::Provision) => Work::Done,
         Some(_) => Work::Wait,
         None => Work::Provision(objects),
     }

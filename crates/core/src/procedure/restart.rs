@@ -1,7 +1,7 @@
 //! The steps of restarts, and how a member's status shows that a restart has ended.
 
 use crate::cluster::activity::job::Job;
-use crate::cluster::activity::sequence::{Kind, Sequence, Step, Task};
+use crate::cluster::activity::sequence::{Sequence, SequenceKind, SequenceStep, SequenceTask};
 use crate::cluster::operation::{OperationError, Success};
 use crate::ids::{MemberName, WallTime};
 use crate::status::{
@@ -22,23 +22,23 @@ impl RestartOrder {
     pub fn steps(
         &self,
         members: &[MemberReport],
-        kind: Kind,
-        restart: impl Fn(&MemberName) -> Task,
-    ) -> Vec<Step> {
-        let is_rolling = kind == Kind::RollingRestart;
+        kind: SequenceKind,
+        restart: impl Fn(&MemberName) -> SequenceTask,
+    ) -> Vec<SequenceStep> {
+        let is_rolling = kind == SequenceKind::RollingRestart;
         let switches = is_rolling && self.lowered.is_none() && members.len() > 1;
         let mut steps = Vec::new();
         let mut follows_leader = false;
         for member in &self.members {
             let tasks = [
                 // Each member gets this step, because a failover can make any of them the leader.
-                switches.then_some(Task::HandOver),
+                switches.then_some(SequenceTask::HandOver),
                 // A standby learns a lower limit from the WAL.
-                follows_leader.then_some(Task::Replay),
+                follows_leader.then_some(SequenceTask::Replay),
                 Some(restart(member)),
-                is_rolling.then_some(Task::CatchUp),
+                is_rolling.then_some(SequenceTask::CatchUp),
             ];
-            steps.extend(tasks.into_iter().flatten().map(|task| Step::new(member, task)));
+            steps.extend(tasks.into_iter().flatten().map(|task| SequenceStep::new(member, task)));
             follows_leader |= members.iter().any(|report| report.name == *member && report.leads());
         }
         steps
@@ -51,13 +51,13 @@ impl Sequence {
         let members = &view.member_reports();
         let pending = members.iter().filter(|member| !member.pending_restart.is_empty());
         let order = RestartOrder::of(&pending.collect::<Vec<_>>());
-        let restart = |name: &MemberName| Task::RestartPostgres {
+        let restart = |name: &MemberName| SequenceTask::RestartPostgres {
             timeout_ms: 0,
             only: order.outdated_server(members, name),
         };
-        let steps = order.steps(members, Kind::RollingRestart, restart);
+        let steps = order.steps(members, SequenceKind::RollingRestart, restart);
         (!steps.is_empty())
-            .then(|| Self::after(view.state.sequence.as_ref(), Kind::RollingRestart, steps))
+            .then(|| Self::after(view.state.sequence.as_ref(), SequenceKind::RollingRestart, steps))
     }
 }
 

@@ -5,7 +5,7 @@
 //! the leader with `FinishRestore`.
 
 use super::{Memory, Next, Procedure};
-use crate::cluster::backup::{BackupCommand, Run, Task};
+use crate::cluster::backup::{BackupCommand, Run, StoreTask};
 use crate::ids::{HistoryEntry, Timeline, WallTime};
 use crate::safety_rules::safety_rules;
 use crate::status::{ClusterView, MemberState};
@@ -47,7 +47,7 @@ impl Restore {
     /// The restore that this member must run.
     pub fn due(view: &ClusterView<'_>) -> Option<Self> {
         let run = view.own_backup_task()?;
-        matches!(run.task, Task::Restore(_)).then_some(Self(run.id))
+        matches!(run.task, StoreTask::Restore(_)).then_some(Self(run.id))
     }
 }
 

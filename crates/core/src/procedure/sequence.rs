@@ -6,9 +6,11 @@
 
 use std::time::Duration;
 
-use super::tasks::{TaskAction, Turn, Verdict};
+use super::tasks::{TaskAction, Turn, TurnVerdict};
 use super::{Memory, Next, Procedure};
-use crate::cluster::activity::sequence::{Kind, Start, Step, StepResult, Task};
+use crate::cluster::activity::sequence::{
+    SequenceKind, SequenceStep, SequenceTask, StepResult, StepStart,
+};
 use crate::cluster::command::{BeginStep, Command, EndStep, ExtendSequence};
 use crate::cluster::{ClusterState, OperationError};
 use crate::ids::WallTime;
@@ -18,9 +20,9 @@ use crate::status::ClusterView;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CurrentStep {
     id: u64,
-    kind: Kind,
+    kind: SequenceKind,
     index: usize,
-    step: Step,
+    step: SequenceStep,
 }
 
 impl CurrentStep {
@@ -37,8 +39,12 @@ impl CurrentStep {
         Next::propose(EndStep { id: self.id, seen, result, at: WallTime::default() })
     }
 
-    fn begin(&self, start: Start, agent: WallTime) -> Next<Self> {
-        Next::propose(BeginStep { id: self.id, index: self.index, start: Start { agent, ..start } })
+    fn begin(&self, start: StepStart, agent: WallTime) -> Next<Self> {
+        Next::propose(BeginStep {
+            id: self.id,
+            index: self.index,
+            start: StepStart { agent, ..start },
+        })
     }
 
     fn timed_out(&self, limit: Duration) -> OperationError {
@@ -49,17 +55,17 @@ impl CurrentStep {
     fn carry_out(&self, turn: &Turn<'_>, limit: Duration) -> Option<Next<Self>> {
         let agent = turn.view.own.facts.agent.as_ref()?.started_at;
         match turn.examine() {
-            Verdict::End(result) => Some(self.end(result)),
-            Verdict::Blocked(why) if turn.idle > limit => Some(self.end(Err(why))),
+            TurnVerdict::End(result) => Some(self.end(result)),
+            TurnVerdict::Blocked(why) if turn.idle > limit => Some(self.end(Err(why))),
             _ if turn.idle > limit => {
                 let refusal = turn.answer.cloned().and_then(Result::err);
                 Some(self.end(Err(refusal.unwrap_or_else(|| self.timed_out(limit)))))
             }
-            Verdict::Wait | Verdict::Blocked(_) => None,
-            Verdict::Begin(start) => Some(self.begin(start, agent)),
+            TurnVerdict::Wait | TurnVerdict::Blocked(_) => None,
+            TurnVerdict::Begin(start) => Some(self.begin(start, agent)),
             // A new agent applies old entries of the log first, and can see a step that has ended long ago. It therefore
             // acts only after the log has accepted a start from itself.
-            Verdict::Perform(action) => match self.step.start.clone().unwrap_or_default() {
+            TurnVerdict::Perform(action) => match self.step.start.clone().unwrap_or_default() {
                 start if start.agent == agent => Some(Next::Perform(action)),
                 start => Some(self.begin(start, agent)),
             },
@@ -92,17 +98,17 @@ impl Procedure for CurrentStep {
     type Answer = Result<(), OperationError>;
 
     fn is_progressing(&self, view: &ClusterView<'_>) -> bool {
-        let Step { member, task, start, .. } = &self.step;
-        let returns = |step: &Step| {
+        let SequenceStep { member, task, start, .. } = &self.step;
+        let returns = |step: &SequenceStep| {
             let status = view.recent_status(&step.member);
             status.is_some_and(|status| status.facts.is_working && !status.admits_clients)
         };
         let mut steps = view.state.sequence.iter().flat_map(|sequence| &sequence.steps);
         match (task, start) {
             // The operator has chosen these limits.
-            (_, None) if self.kind == Kind::ScheduledRestart => false,
-            (Task::RestartPostgres { timeout_ms: 1.., .. }, Some(_)) => false,
-            (_, None) if self.kind == Kind::RollingRestart && steps.any(returns) => true,
+            (_, None) if self.kind == SequenceKind::ScheduledRestart => false,
+            (SequenceTask::RestartPostgres { timeout_ms: 1.., .. }, Some(_)) => false,
+            (_, None) if self.kind == SequenceKind::RollingRestart && steps.any(returns) => true,
             _ => view.is_working(member) || view.works_on(&task.waiting_for(member)),
         }
     }

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::cluster::activity::schedule::MAX_DELAY_MS;
-use crate::cluster::activity::sequence::{Kind, Start, Step, StepResult, Task};
+use crate::cluster::activity::sequence::{
+    SequenceKind, SequenceStep, SequenceTask, StepResult, StepStart,
+};
 use crate::cluster::election::eligibility::is_nearly_ready;
 use crate::cluster::operation::{LocalRefusal, OperationError, Success, WaitingFor};
 use crate::cluster::{Ineligible, Unfit};
@@ -29,12 +31,12 @@ pub enum TaskAction {
 }
 
 /// What the member of a step must do now.
-pub(super) enum Verdict {
+pub(super) enum TurnVerdict {
     Wait,
     /// It must wait, and the step fails for this reason if its time runs out.
     Blocked(OperationError),
     /// It is ready to act, and must record this first.
-    Begin(Start),
+    Begin(StepStart),
     Perform(TaskAction),
     End(StepResult),
 }
@@ -42,8 +44,8 @@ pub(super) enum Verdict {
 /// What an agent knows when it examines the step that is in progress.
 pub(super) struct Turn<'a> {
     pub view: &'a ClusterView<'a>,
-    pub kind: Kind,
-    pub step: &'a Step,
+    pub kind: SequenceKind,
+    pub step: &'a SequenceStep,
     /// The time since this agent first saw the step, or its start.
     pub waited: Duration,
     /// The part of this time since the last progress.
@@ -57,7 +59,7 @@ impl Turn<'_> {
     pub fn actor(&self) -> Option<&MemberName> {
         match self.step.task {
             // The leader cancels a switchover unless the status that it has received shows that the candidate is ready.
-            Task::TakeOver => self.view.leader(),
+            SequenceTask::TakeOver => self.view.leader(),
             _ => Some(&self.step.member),
         }
     }
@@ -67,33 +69,43 @@ impl Turn<'_> {
         let start_limit = self.view.state.settings.start_limit(false);
         match (&self.step.task, self.step.start.is_some()) {
             // The maintenance window may end.
-            (_, false) if self.kind == Kind::ScheduledRestart => {
+            (_, false) if self.kind == SequenceKind::ScheduledRestart => {
                 Duration::from_millis(MAX_DELAY_MS)
             }
-            (Task::RestartPostgres { timeout_ms: 0, .. }, true) => start_limit,
-            (Task::RestartPostgres { timeout_ms, .. }, true) => Duration::from_millis(*timeout_ms),
+            (SequenceTask::RestartPostgres { timeout_ms: 0, .. }, true) => start_limit,
+            (SequenceTask::RestartPostgres { timeout_ms, .. }, true) => {
+                Duration::from_millis(*timeout_ms)
+            }
             // A switchover restarts the old leader.
-            (Task::HandOver | Task::TakeOver, true) => start_limit.saturating_add(PATIENCE),
+            (SequenceTask::HandOver | SequenceTask::TakeOver, true) => {
+                start_limit.saturating_add(PATIENCE)
+            }
             _ => PATIENCE,
         }
     }
 
-    pub fn examine(&self) -> Verdict {
+    pub fn examine(&self) -> TurnVerdict {
         // Until a new agent has probed the server, it does not know which one is running.
         let own = self.view.own;
         let is_unprobed = own.state == MemberState::Starting
             && own.started_at.is_none()
             && self.waited < FIRST_PROBE;
         match (&self.step.task, &self.step.start) {
-            (Task::HandOver | Task::TakeOver, None) => self.begin_switchover(),
-            (Task::HandOver | Task::TakeOver, Some(start)) => self.follow_switchover(start),
-            (Task::CatchUp, _) => done_if(self.has_caught_up()),
-            (Task::Replay | Task::RestartPostgres { .. }, None) if is_unprobed => Verdict::Wait,
-            (Task::Replay, None) => self.begin_replay(),
-            (Task::Replay, Some(start)) => done_if(own.replay_lsn >= Some(Lsn(start.before))),
-            (Task::RestartPostgres { only, .. }, None) => self.begin_restart(*only),
-            (Task::RestartPostgres { .. }, Some(start)) => self.restart(start),
-            (Task::RestartAgent { was_ready }, start) => {
+            (SequenceTask::HandOver | SequenceTask::TakeOver, None) => self.begin_switchover(),
+            (SequenceTask::HandOver | SequenceTask::TakeOver, Some(start)) => {
+                self.follow_switchover(start)
+            }
+            (SequenceTask::CatchUp, _) => done_if(self.has_caught_up()),
+            (SequenceTask::Replay | SequenceTask::RestartPostgres { .. }, None) if is_unprobed => {
+                TurnVerdict::Wait
+            }
+            (SequenceTask::Replay, None) => self.begin_replay(),
+            (SequenceTask::Replay, Some(start)) => {
+                done_if(own.replay_lsn >= Some(Lsn(start.before)))
+            }
+            (SequenceTask::RestartPostgres { only, .. }, None) => self.begin_restart(*only),
+            (SequenceTask::RestartPostgres { .. }, Some(start)) => self.restart(start),
+            (SequenceTask::RestartAgent { was_ready }, start) => {
                 self.restart_agent(start.as_ref(), *was_ready)
             }
         }
@@ -121,28 +133,28 @@ impl Turn<'_> {
         })
     }
 
-    fn begin_switchover(&self) -> Verdict {
+    fn begin_switchover(&self) -> TurnVerdict {
         let view = self.view;
         let state = self.view.state;
         let member = &self.step.member;
         // No member has writes to hand over.
         if state.is_standby_cluster() {
-            return Verdict::End(Ok(None));
+            return TurnVerdict::End(Ok(None));
         }
         let Some(leader) = view.leader().filter(|_| view.why_not_serving().is_none()) else {
-            return Verdict::Wait;
+            return TurnVerdict::Wait;
         };
-        let takes_over = self.step.task == Task::TakeOver;
+        let takes_over = self.step.task == SequenceTask::TakeOver;
         if (leader == member) == takes_over {
-            return Verdict::End(Ok(None));
+            return TurnVerdict::End(Ok(None));
         }
         // A restart never moves the leader to another site, so the only server of a site restarts in place.
         let is_neighbor = |name: &MemberName| name != leader && state.is_at_leaders_site(name);
         if !takes_over && !state.members.keys().any(is_neighbor) {
-            return Verdict::End(Ok(None));
+            return TurnVerdict::End(Ok(None));
         }
         if let Some(why) = self.other_is_down() {
-            return Verdict::Blocked(why);
+            return TurnVerdict::Blocked(why);
         }
         let (checks, candidate) = view.switchover_checks(None, takes_over.then_some(member));
         let may_lead = |name: &MemberName| name != leader && state.may_lead(name);
@@ -150,22 +162,22 @@ impl Turn<'_> {
             if takes_over { may_lead(member) } else { state.members.keys().any(may_lead) };
         if let Some(why) = self.only_unfit_successors(leader).filter(|_| !takes_over) {
             return if self.waited < REPEATED_CHECKS {
-                Verdict::Blocked(why)
+                TurnVerdict::Blocked(why)
             } else {
-                Verdict::End(Err(why))
+                TurnVerdict::End(Err(why))
             };
         }
         let lost_slots = || uncopied_slots(&checks).map(OperationError::MayLoseSlots);
         let candidate = match (first_unmet(&checks).or_else(lost_slots), candidate) {
             (None, Some(candidate)) => candidate,
-            (Some(why), _) if can_succeed => return Verdict::Blocked(why),
-            (why, _) => return Verdict::End(Err(why.unwrap_or(OperationError::NoCandidate))),
+            (Some(why), _) if can_succeed => return TurnVerdict::Blocked(why),
+            (why, _) => return TurnVerdict::End(Err(why.unwrap_or(OperationError::NoCandidate))),
         };
         if let Some(why) = view.collation_check(&candidate).and_then(|check| check.unmet) {
-            return Verdict::End(Err(why));
+            return TurnVerdict::End(Err(why));
         }
         if view.has_unchecked_databases(&candidate) && self.waited < FIRST_CHECKS {
-            return Verdict::Wait;
+            return TurnVerdict::Wait;
         }
         // A short pause is better for the application than a leader that is not fit.
         if !takes_over && state.unfitness(&candidate) > state.unfitness(leader) {
@@ -174,10 +186,14 @@ impl Turn<'_> {
                 status.is_some_and(|status| is_nearly_ready(state, name, &status))
             };
             let waits = state.members.keys().any(will_be_better) && self.waited < FIRST_CHECKS;
-            return if waits { Verdict::Wait } else { Verdict::End(Ok(None)) };
+            return if waits { TurnVerdict::Wait } else { TurnVerdict::End(Ok(None)) };
         }
         let switchover = Some((leader.clone(), candidate));
-        Verdict::Begin(Start { before: state.epoch().0, switchover, ..Start::default() })
+        TurnVerdict::Begin(StepStart {
+            before: state.epoch().0,
+            switchover,
+            ..StepStart::default()
+        })
     }
 
     /// The reason of the first standby, if a switchover to each one that may lead would be refused because it is not fit.
@@ -196,92 +212,102 @@ impl Turn<'_> {
         successors.map(refusal).collect::<Option<Vec<_>>>()?.into_iter().next()
     }
 
-    fn follow_switchover(&self, start: &Start) -> Verdict {
+    fn follow_switchover(&self, start: &StepStart) -> TurnVerdict {
         let member = &self.step.member;
-        let takes_over = self.step.task == Task::TakeOver;
+        let takes_over = self.step.task == SequenceTask::TakeOver;
         // For a member that hands over, any other leader will do, also the winner of a failover.
         match self.view.leader_change(Epoch(start.before), takes_over.then_some(member)) {
-            None => Verdict::Wait,
+            None => TurnVerdict::Wait,
             Some(Ok(_)) if !takes_over && self.view.leader() == Some(member) => {
-                Verdict::End(Err(OperationError::LeaderUnchanged))
+                TurnVerdict::End(Err(OperationError::LeaderUnchanged))
             }
             Some(Ok(_)) if !self.has_caught_up() => {
                 let waiting_for = WaitingFor::CatchUp { member: member.clone() };
                 let seconds = self.limit().as_secs();
-                Verdict::Blocked(OperationError::TimedOut { waiting_for, seconds })
+                TurnVerdict::Blocked(OperationError::TimedOut { waiting_for, seconds })
             }
-            Some(result) => Verdict::End(result.map(Some)),
+            Some(result) => TurnVerdict::End(result.map(Some)),
         }
     }
 
-    fn begin_replay(&self) -> Verdict {
+    fn begin_replay(&self) -> TurnVerdict {
         if !self.view.own.is_standby() {
-            return Verdict::End(Ok(None));
+            return TurnVerdict::End(Ok(None));
         }
         // An older status could be from before the previous step.
         match self.view.leader().and_then(|leader| self.view.status_of(leader)) {
             Some((leader, age)) if leader.is_primary() && age < self.waited => {
-                Verdict::Begin(Start { before: leader.position.lsn.0, ..Start::default() })
+                TurnVerdict::Begin(StepStart {
+                    before: leader.position.lsn.0,
+                    ..StepStart::default()
+                })
             }
-            _ => Verdict::Wait,
+            _ => TurnVerdict::Wait,
         }
     }
 
-    fn begin_restart(&self, only: Option<WallTime>) -> Verdict {
+    fn begin_restart(&self, only: Option<WallTime>) -> TurnVerdict {
         let view = self.view;
         let own = self.view.own;
         if view.state.fenced.contains(view.me) {
-            return Verdict::End(Err(OperationError::RefusedByMember(LocalRefusal::Fenced)));
+            return TurnVerdict::End(Err(OperationError::RefusedByMember(LocalRefusal::Fenced)));
         }
         if only.zip(own.started_at).is_some_and(|(wanted, running)| wanted != running) {
-            return Verdict::End(Ok(None));
+            return TurnVerdict::End(Ok(None));
         }
         let obstacle = match self.kind {
-            Kind::RollingRestart if own.admits_clients => self.other_is_down(),
+            SequenceKind::RollingRestart if own.admits_clients => self.other_is_down(),
             // No operator is present who would notice that another server is down.
-            Kind::ScheduledRestart => {
+            SequenceKind::ScheduledRestart => {
                 view.restarting_member(view.me).map(OperationError::AwaitedRestart)
             }
             _ => None,
         };
         if let Some(why) = obstacle {
-            return Verdict::Blocked(why);
+            return TurnVerdict::Blocked(why);
         }
         let before = own.started_at.unwrap_or_default().0;
-        Verdict::Begin(Start { before, failures: own.failure_count(), ..Start::default() })
+        TurnVerdict::Begin(StepStart {
+            before,
+            failures: own.failure_count(),
+            ..StepStart::default()
+        })
     }
 
-    fn restart(&self, start: &Start) -> Verdict {
+    fn restart(&self, start: &StepStart) -> TurnVerdict {
         let own = self.view.own;
         let before = WallTime(start.before);
         if let Some(result) = own.restart_result(before, start.failures) {
-            return Verdict::End(result.map(Some));
+            return TurnVerdict::End(result.map(Some));
         }
         // After a failover, a rolling restart waits for the rewind of the old leader.
         let is_temporary = |refusal: &LocalRefusal| match refusal {
-            LocalRefusal::Busy(_) => self.kind == Kind::RollingRestart,
+            LocalRefusal::Busy(_) => self.kind == SequenceKind::RollingRestart,
             other => matches!(other, LocalRefusal::ChangingLeader | LocalRefusal::Stopping),
         };
         match self.answer {
-            Some(Ok(())) => Verdict::Wait,
+            Some(Ok(())) => TurnVerdict::Wait,
             Some(Err(why)) if !matches!(why, OperationError::RefusedByMember(refusal) if is_temporary(refusal)) => {
-                Verdict::End(Err(why.clone()))
+                TurnVerdict::End(Err(why.clone()))
             }
             // A server with another start time was started during this step, and needs no restart.
             _ if own.started_at.unwrap_or_default() == before
                 || own.state == MemberState::Stopped =>
             {
-                Verdict::Perform(TaskAction::RestartPostgres)
+                TurnVerdict::Perform(TaskAction::RestartPostgres)
             }
-            _ => Verdict::Wait,
+            _ => TurnVerdict::Wait,
         }
     }
 
-    fn restart_agent(&self, start: Option<&Start>, was_ready: bool) -> Verdict {
+    fn restart_agent(&self, start: Option<&StepStart>, was_ready: bool) -> TurnVerdict {
         let own = self.view.own;
-        let Some(agent) = &own.facts.agent else { return Verdict::Wait };
+        let Some(agent) = &own.facts.agent else { return TurnVerdict::Wait };
         let Some(start) = start else {
-            return Verdict::Begin(Start { before: agent.started_at.0, ..Start::default() });
+            return TurnVerdict::Begin(StepStart {
+                before: agent.started_at.0,
+                ..StepStart::default()
+            });
         };
         let is_new = agent.started_at.0 != start.before;
         // The operator's next command may be one that restarts the servers with pending parameters.
@@ -291,15 +317,15 @@ impl Turn<'_> {
             _ if is_new && (!was_ready || is_back) => {
                 let member = self.view.me.clone();
                 let version = agent.version.clone();
-                Verdict::End(Ok(Some(Success::AgentRestarted { member, version })))
+                TurnVerdict::End(Ok(Some(Success::AgentRestarted { member, version })))
             }
-            None if !is_new => Verdict::Perform(TaskAction::RestartAgent),
-            Some(Err(why)) => Verdict::End(Err(why.clone())),
-            _ => Verdict::Wait,
+            None if !is_new => TurnVerdict::Perform(TaskAction::RestartAgent),
+            Some(Err(why)) => TurnVerdict::End(Err(why.clone())),
+            _ => TurnVerdict::Wait,
         }
     }
 }
 
-fn done_if(is_done: bool) -> Verdict {
-    if is_done { Verdict::End(Ok(None)) } else { Verdict::Wait }
+fn done_if(is_done: bool) -> TurnVerdict {
+    if is_done { TurnVerdict::End(Ok(None)) } else { TurnVerdict::Wait }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{ProblemReport, Summary};
-use crate::cluster::activity::schedule::{Plan, Scheduled};
+use crate::cluster::activity::schedule::{Scheduled, ScheduledPlan};
 use crate::cluster::activity::sequence::Sequence;
 use crate::cluster::sync::CommitQuorum;
 use crate::cluster::sync::choose::Mode;
@@ -226,8 +226,10 @@ impl ClusterView<'_> {
 impl ScheduledOperation {
     fn of(entry: &Scheduled) -> Self {
         let (kind, candidate) = match &entry.plan {
-            Plan::Switchover { candidate } => (ScheduledKind::Switchover, candidate.clone()),
-            Plan::Restart { .. } => (ScheduledKind::Restart, None),
+            ScheduledPlan::Switchover { candidate } => {
+                (ScheduledKind::Switchover, candidate.clone())
+            }
+            ScheduledPlan::Restart { .. } => (ScheduledKind::Restart, None),
         };
         Self { kind, at: entry.at, member: entry.member.clone(), candidate }
     }

@@ -3,7 +3,7 @@
 use super::ClusterReport;
 use crate::cluster::sites::Sites;
 use crate::cluster::sync::choose::Mode;
-use crate::cluster::{ClusterState, LeaderRecord, LeaseState, Member, Tags};
+use crate::cluster::{ClusterState, LeaderRecord, LeaseState, MemberRecord, Tags};
 use crate::forecast::Prospect;
 use crate::level::{FEATURE_LEVEL, V0_4_0};
 use crate::status::{MemberReport, RaftRole};
@@ -47,7 +47,7 @@ impl ClusterReport {
             } else {
                 &mut state.members
             };
-            list.insert(member.name.clone(), Member { tags, ..Member::default() });
+            list.insert(member.name.clone(), MemberRecord { tags, ..MemberRecord::default() });
             state
                 .membership
                 .voters

@@ -21,14 +21,14 @@ pub fn cascade_problem(state: &ClusterState, member: &MemberName) -> Option<Prob
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{LeaderRecord, LeaseState, Member, Tags};
+    use crate::cluster::{LeaderRecord, LeaseState, MemberRecord, Tags};
 
     /// The member `a` leads. `tags` names the upstream of each member, or has `-`.
     fn state(tags: &str) -> ClusterState {
         let member = |upstream: char| {
             let other = (upstream != '-').then(|| ("replicatefrom".into(), upstream.to_string()));
             let tags = Tags { other: other.into_iter().collect(), ..Tags::default() };
-            Member { tags, ..Member::default() }
+            MemberRecord { tags, ..MemberRecord::default() }
         };
         let names = ["a", "b", "c", "d"].map(MemberName::from);
         let leader =

@@ -98,7 +98,7 @@ impl<'a> ClusterView<'a> {
 
 /// The samples of one step: their number, the sum of their commits per second, and the maxima of the other values.
 #[derive(Clone, Copy, Debug, Default)]
-struct Step {
+struct Interval {
     samples: u32,
     commits: u32,
     sessions: u32,
@@ -108,7 +108,7 @@ struct Step {
 /// The last hour. Each member keeps its own, so that it outlasts a failure of the leader.
 #[derive(Clone, Debug, Default)]
 pub struct ClientHistory {
-    steps: VecDeque<Step>,
+    steps: VecDeque<Interval>,
     /// The number of the last step, counted from the start of the machine.
     last: u64,
 }
@@ -121,7 +121,7 @@ impl ClientHistory {
             if self.steps.len() == HISTORY_POINTS {
                 self.steps.pop_front();
             }
-            self.steps.push_back(Step::default());
+            self.steps.push_back(Interval::default());
         }
         let narrow = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
         if let Some((step, clients)) = self.steps.back_mut().zip(clients) {
@@ -134,7 +134,7 @@ impl ClientHistory {
 
     /// The commits per second, the sessions, and those that wait; oldest first. A step without a sample is `None`.
     pub fn series(&self) -> [Vec<Option<u32>>; 3] {
-        let values: [fn(&Step) -> u32; 3] =
+        let values: [fn(&Interval) -> u32; 3] =
             [|step| step.commits / step.samples, |step| step.sessions, |step| step.waiting];
         values.map(|value| {
             self.steps.iter().map(|step| (step.samples > 0).then(|| value(step))).collect()

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::cluster::election::eligibility::Restrictions;
 use crate::cluster::sync::choose::Mode;
-use crate::cluster::{Member, Tags};
+use crate::cluster::{MemberRecord, Tags};
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Timeline, WallTime};
 use crate::member::reason::Reason;
 
@@ -207,7 +207,7 @@ impl ClusterView<'_> {
         }
     }
 
-    fn raft_role(&self, member: &Member) -> RaftRole {
+    fn raft_role(&self, member: &MemberRecord) -> RaftRole {
         if self.raft.voters.iter().any(|node| node.node_id == member.node_id) {
             RaftRole::Voter
         } else if self.raft.learners.iter().any(|node| node.node_id == member.node_id) {

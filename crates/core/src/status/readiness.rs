@@ -140,7 +140,7 @@ mod tests {
         fn new() -> Self {
             let mut state = ClusterState::default();
             state.settings.ttl_ms = 5000;
-            state.members.insert("n2".into(), crate::cluster::Member::default());
+            state.members.insert("n2".into(), crate::cluster::MemberRecord::default());
             let (holder, epoch) = ("n2".into(), Epoch(3));
             state.leader = Some(LeaderRecord {
                 holder,

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::applying::{Changes, Stage};
 use howdah_core::cluster::command::BeginApply;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::first_unmet;
 use howdah_core::options::raft::MAX_COMMAND_BYTES;
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::provision::Objects;
 use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, level};
@@ -44,7 +44,7 @@ impl Apply {
     async fn checked_changes(&self, run: &Run) -> Result<Changes, OperationError> {
         let request = &self.request;
         let node = &run.node;
-        node.state().admit(Request::Apply)?;
+        node.state().admit(ActivityRequest::Apply)?;
         let names = |names: &[String]| names.iter().cloned().map(MemberName).collect();
         let mut changes = Changes {
             added: names(&request.added_members),
@@ -95,7 +95,7 @@ async fn follow(run: &Run, id: u64, mut events: EventReporter<'_>) -> Outcome {
             return Seen::Result(Err(OperationError::Superseded));
         };
         if let Some(text) = applying.stage_text().filter(|text| reported.as_ref() != Some(text)) {
-            run.step(Step::Applying(reported.insert(text).clone()));
+            run.step(ProgressStep::Applying(reported.insert(text).clone()));
         }
         match &applying.stage {
             Stage::Ended(result) => Seen::Result(result.clone().map(|()| Success::Applied)),

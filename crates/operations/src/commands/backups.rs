@@ -8,7 +8,7 @@ use howdah_backup::{BackupError, Scope, choice, store};
 use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{self, BackupCommand, BackupConflict, Done, Task};
+use howdah_core::cluster::backup::{self, BackupCommand, BackupConflict, Done, StoreTask};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::BackupFacts;
 use howdah_core::{ClusterState, Epoch, MemberName, Rejection, WallTime, level};
@@ -137,7 +137,7 @@ fn running(run: &backup::Run, of_runner: Option<&BackupFacts>) -> BackupTask {
 fn listed(catalog: &Catalog, path: &WalPath, state: &ClusterState) -> Vec<control::Backup> {
     let usable: Vec<&str> = catalog.usable(path).map(|backup| backup.label.as_str()).collect();
     let drill_ms = |of: &str| {
-        state.backups.results_of(&Task::Drill).find_map(|ended| match &ended.result {
+        state.backups.results_of(&StoreTask::Drill).find_map(|ended| match &ended.result {
             Ok(Done::Drilled { label, recovery_ms, .. }) if label == of => Some(*recovery_ms),
             _ => None,
         })
@@ -178,7 +178,7 @@ pub(super) fn store_for_task<'a>(
 
 /// Begins a task of an operator.
 pub(crate) struct BeginTask {
-    pub task: Task,
+    pub task: StoreTask,
     pub runner: MemberName,
     pub epoch: Epoch,
     /// The destination of its store.
@@ -195,10 +195,12 @@ impl BeginTask {
             .archive_in(Some(&backup.destination))
             .is_some_and(|archive| archive.needs_backup);
         let task = match request.task.as_str() {
-            "full" | "incremental" => Task::Backup { full: request.task == "full" || needs_full },
-            "verify" => Task::Verify,
-            "expire" => Task::Expire,
-            "drill" => Task::Drill,
+            "full" | "incremental" => {
+                StoreTask::Backup { full: request.task == "full" || needs_full }
+            }
+            "verify" => StoreTask::Verify,
+            "expire" => StoreTask::Expire,
+            "drill" => StoreTask::Drill,
             _ => {
                 let text = "the task must be full, incremental, verify, expire or drill";
                 return Err(Status::invalid_argument(text));
@@ -210,7 +212,7 @@ impl BeginTask {
             None => Ok(choose_runner(view, backup, config.tls.is_some(), (&task, 1))
                 .unwrap_or_else(|| node.me.clone())),
         })?;
-        if matches!(task, Task::Backup { .. }) {
+        if matches!(task, StoreTask::Backup { .. }) {
             let record = state.held();
             let leader = &record
                 .ok_or_else(|| refused("a backup needs a leader; see `howdah explain`"))?

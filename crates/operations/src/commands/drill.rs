@@ -9,7 +9,7 @@ use howdah_core::cluster::command::RecordDrill;
 use howdah_core::cluster::history::journal::{Drill, DrillKind, Term};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unhealthy, WaitingFor};
 use howdah_core::forecast::{Check, first_unmet};
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, MemberReport, MemberState};
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, ClusterState, level, millis};
@@ -90,7 +90,7 @@ impl RunDrill {
         }
         let mut events = EventReporter::new(run);
         run.node.request_failure(&from.leader).await?;
-        run.step(Step::DrillFails(from.leader.clone()));
+        run.step(ProgressStep::DrillFails(from.leader.clone()));
         let limit = run.node.timings().failover_result
             + run.node.state().settings.failover_delay.duration();
         let look = |view: &ClusterView<'_>| {
@@ -129,7 +129,7 @@ fn lost(commits: &[Commit], state: &ClusterState) -> u64 {
 
 async fn wait_for_return(run: &Run, former: &Term) -> Result<(), OperationError> {
     let member = former.leader.clone();
-    run.step(Step::DrillAwaitsReturn(member.clone()));
+    run.step(ProgressStep::DrillAwaitsReturn(member.clone()));
     let look = |view: &ClusterView<'_>| match view.member_report(&member) {
         Some(it) if it.gets_wal() => Seen::Result(Ok(())),
         Some(it)
@@ -165,7 +165,7 @@ impl Perform for RunDrill {
                 .map_err(|cause| OperationError::FailedOn { member: run.node.me.clone(), cause })
         };
         commit_after(from.epoch).await?;
-        run.step(Step::DrillWrites(from.leader.clone()));
+        run.step(ProgressStep::DrillWrites(from.leader.clone()));
         // A member may have failed since its last status.
         if self.wait_until_fit(run, Some(clock::boot())).await? != from {
             return Err(OperationError::NotHealthy(Unhealthy::LeaderChanges));
@@ -175,7 +175,7 @@ impl Perform for RunDrill {
         let changed = async {
             self.change_leader(run, &from).await?;
             let to = commit_after(from.epoch.next()).await?;
-            run.step(Step::DrillWrites(to.leader.clone()));
+            run.step(ProgressStep::DrillWrites(to.leader.clone()));
             Ok::<_, OperationError>(to)
         };
         let to = changed.await;

@@ -3,7 +3,7 @@
 use howdah_core::cluster::command::Failover;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::{Check, first_unmet};
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, level};
 use howdah_node::clock;
@@ -60,13 +60,13 @@ impl Perform for FailoverRequest {
             at: clock::wall(),
         })
         .await?;
-        run.step(Step::EpochEndRequested { epoch });
+        run.step(ProgressStep::EpochEndRequested { epoch });
         // A leader that is unreachable cannot release its lease.
         let delay = run.node.state().settings.failover_delay.duration();
         let limit = run.node.timings().failover_result + delay;
         let done = leader_change::follow(run, epoch, candidate, limit).await?;
         if let Some(bytes) = archived.and_then(|next| run.node.state().bytes_left_behind(next)) {
-            run.step(Step::ArchiveLeftBehind { bytes });
+            run.step(ProgressStep::ArchiveLeftBehind { bytes });
         }
         Ok(done)
     }

@@ -2,7 +2,7 @@
 
 use howdah_core::cluster::command::SetFence;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged, WaitingFor};
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, MemberState};
 use howdah_core::{MemberName, level};
 use howdah_node::clock;
@@ -49,7 +49,7 @@ impl Perform for Fence {
         let member = || self.member.clone();
         let fenced = self.fenced;
         run.apply(SetFence { member: member(), fenced, at: clock::wall() }).await?;
-        run.step(Step::FenceRequested { member: member(), fenced });
+        run.step(ProgressStep::FenceRequested { member: member(), fenced });
         let (waiting_for, success) = match fenced {
             true => (WaitingFor::Stop { member: member() }, Success::Fenced { member: member() }),
             false => {

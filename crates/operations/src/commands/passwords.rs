@@ -3,7 +3,7 @@
 use howdah_core::cluster::command::RotateSecrets;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::level;
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
 use howdah_node::{clock, secrets};
 use howdah_rpc::control::RotateSecretsRequest;
@@ -25,7 +25,7 @@ impl Perform for RotateSecretsRequest {
         }
         let seen = run.node.state().secrets.as_ref().ok_or(OperationError::NoPasswords)?.version;
         run.apply(RotateSecrets { secrets: secrets::generate(), seen, at: clock::wall() }).await?;
-        run.step(Step::PasswordsRecorded);
+        run.step(ProgressStep::PasswordsRecorded);
         let leader_has_set_them = |view: &ClusterView<'_>| {
             view.last_status_of_leader().is_some_and(|status| status.secrets_version > seen)
         };

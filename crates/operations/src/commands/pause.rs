@@ -3,7 +3,7 @@
 use howdah_core::cluster::command::SetPause;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged, WaitingFor};
 use howdah_core::level;
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
 use howdah_node::clock;
 
@@ -33,7 +33,7 @@ impl Perform for Pause {
     async fn perform(self, run: &Run) -> Outcome {
         let Self { paused } = self;
         run.apply(SetPause { paused, at: clock::wall() }).await?;
-        run.step(Step::PauseRequested);
+        run.step(ProgressStep::PauseRequested);
         let waiting_for = if paused { WaitingFor::Pause } else { WaitingFor::Resume };
         let limit = run.node.timings().pause_result;
         run.wait_until(waiting_for, limit, |view| view.state.paused() == paused).await?;

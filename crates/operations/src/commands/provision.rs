@@ -2,7 +2,7 @@
 
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::level;
-use howdah_core::provision::{Change, Objects};
+use howdah_core::provision::{ObjectChange, Objects};
 use howdah_rpc::control::{ObjectsResponse, ProvisionResponse};
 use howdah_rpc::error_reason::ErrorReason;
 use tonic::Status;
@@ -47,7 +47,7 @@ impl Perform for Provision {
 
     async fn perform(self, run: &Run) -> Result<ProvisionResponse, OperationError> {
         let changes = run.node.provision(self.objects, self.dry_run).await?;
-        let warnings = changes.iter().filter_map(Change::warning).collect();
+        let warnings = changes.iter().filter_map(ObjectChange::warning).collect();
         Ok(ProvisionResponse {
             changes: changes.iter().map(ToString::to_string).collect(),
             warnings,

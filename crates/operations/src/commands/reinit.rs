@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::backup::progress::remaining_s;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, CopyProgress, MemberState, MemberStatus};
 use howdah_core::text::Diagnostic;
 use howdah_core::{DataId, MemberName, Reason, level};
@@ -39,7 +39,9 @@ impl Perform for Reinit {
             _ if !view.state.members.contains_key(&member) => {
                 Err(OperationError::NoSuchMember { member: member.0 })
             }
-            _ if !view.state.permits(Request::Reinit) => view.state.admit(Request::Reinit),
+            _ if !view.state.permits(ActivityRequest::Reinit) => {
+                view.state.admit(ActivityRequest::Reinit)
+            }
             None if view.state.is_standby_cluster() => Ok(()),
             None => Err(OperationError::NoLeader),
             Some(leader) if *leader == member => Err(OperationError::IsLeader { member }),
@@ -55,7 +57,7 @@ impl Perform for Reinit {
         if !wait {
             return Ok(Success::RebuildStarted { member });
         }
-        run.step(Step::RebuildStarted { member: member.clone() });
+        run.step(ProgressStep::RebuildStarted { member: member.clone() });
         let mut copy = Rebuild { old_data: old_data.unwrap_or_default(), ..Rebuild::default() };
         let look = |view: &ClusterView<'_>| match view.status_of(&member) {
             _ if run.client_is_gone() => Seen::Result(Err(OperationError::ClientDisconnected)),
@@ -85,7 +87,12 @@ impl Rebuild {
         let is_new = self.last_seen.replace(seen.clone()) != Some(seen);
         if is_new {
             let remaining_s = self.remaining_s(progress);
-            run.step(Step::MemberProgress { member: member.clone(), state, progress, remaining_s });
+            run.step(ProgressStep::MemberProgress {
+                member: member.clone(),
+                state,
+                progress,
+                remaining_s,
+            });
         }
         match self.result(member.clone(), status) {
             Some(result) => Seen::Result(result),

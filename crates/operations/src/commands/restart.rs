@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::history::incident::Incident;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, MemberState, RestartConditions};
 use howdah_core::{Event, EventDetail, MemberName, level};
 use howdah_node::Seen;
@@ -46,7 +46,7 @@ impl Perform for RestartRequest {
         let failures = before.failure_count();
         let mut events = EventReporter::new(run);
         run.node.request_restart(&member).await?;
-        run.step(Step::RestartStarted { member: member.clone() });
+        run.step(ProgressStep::RestartStarted { member: member.clone() });
         let limit = match self.timeout_ms {
             0 => run.node.state().settings.start_limit(false),
             ms => Duration::from_millis(ms),

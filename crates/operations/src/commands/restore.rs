@@ -6,7 +6,7 @@ use howdah_backup::plan::Request;
 use howdah_backup::worker::flush;
 use howdah_backup::worker::preview::{Preview, preview};
 use howdah_core::cluster::activity;
-use howdah_core::cluster::backup::{BackupCommand, BackupConflict, Target, Task};
+use howdah_core::cluster::backup::{BackupCommand, BackupConflict, StoreTask, Target};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::standby_cluster::StandbyRefusal;
 use howdah_core::text::Diagnostic;
@@ -60,7 +60,7 @@ pub(super) async fn answer(
             let facts = node.with_view(|view| view.backup_facts());
             let with_data = facts.into_iter().find(|(_, facts)| facts.has_previous_data);
             let runner = with_data.map_or_else(|| node.me.clone(), |(name, _)| name);
-            let task = begin(Task::Discard, runner, destination).await?;
+            let task = begin(StoreTask::Discard, runner, destination).await?;
             return Ok(RestoreResponse { task: Some(task), ..RestoreResponse::default() });
         }
         _ => {
@@ -69,7 +69,7 @@ pub(super) async fn answer(
         }
     };
     if let Some(other) =
-        state.activities().find(|activity| activity.refuses(activity::Request::Restore))
+        state.activities().find(|activity| activity.refuses(activity::ActivityRequest::Restore))
     {
         return Err(refused(other.rejection()));
     }
@@ -89,7 +89,7 @@ pub(super) async fn answer(
         )));
     }
     let task = begin(
-        Task::Restore(preview.for_log),
+        StoreTask::Restore(preview.for_log),
         preview.runner,
         preview.offer.store.destination.clone(),
     )

@@ -1,7 +1,7 @@
 //! Adds a switchover or a restart to the schedule, or cancels it.
 
-use howdah_core::cluster::activity::Request;
-use howdah_core::cluster::activity::schedule::{Plan, Scheduled};
+use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::activity::schedule::{Scheduled, ScheduledPlan};
 use howdah_core::cluster::command::{Schedule, Unschedule};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::{ClusterView, RestartConditions};
@@ -25,13 +25,16 @@ impl Add {
                 let leader = named(&request.leader).or_else(|| Some(state.held()?.holder.clone()));
                 (
                     leader.unwrap_or_default(),
-                    Plan::Switchover { candidate: named(&request.candidate) },
+                    ScheduledPlan::Switchover { candidate: named(&request.candidate) },
                 )
             }
             schedule_request::Operation::Restart(request) => {
                 let RestartRequest { member, role, pending, timeout_ms, .. } = request;
                 let version_below = request.postgres_version_below;
-                (MemberName(member), Plan::Restart { role, pending, version_below, timeout_ms })
+                (
+                    MemberName(member),
+                    ScheduledPlan::Restart { role, pending, version_below, timeout_ms },
+                )
             }
         };
         Self(Scheduled { at, member, plan })
@@ -55,18 +58,20 @@ impl Perform for Add {
         match (&entry.plan, view.leader().cloned()) {
             _ if entry.at < clock::wall() => Err(OperationError::TimeHasPassed),
             _ if entry.at.0 > LAST_TIME_MS => Err(OperationError::InvalidRequest),
-            _ if !view.state.permits(Request::Unattended) => view.state.admit(Request::Unattended),
-            (Plan::Switchover { .. }, None) => Err(OperationError::NoLeader),
-            (Plan::Switchover { .. }, Some(leader)) if leader != entry.member => {
+            _ if !view.state.permits(ActivityRequest::Unattended) => {
+                view.state.admit(ActivityRequest::Unattended)
+            }
+            (ScheduledPlan::Switchover { .. }, None) => Err(OperationError::NoLeader),
+            (ScheduledPlan::Switchover { .. }, Some(leader)) if leader != entry.member => {
                 Err(OperationError::OtherLeader { leader })
             }
-            (Plan::Switchover { candidate }, Some(member))
+            (ScheduledPlan::Switchover { candidate }, Some(member))
                 if candidate.as_ref() == Some(&member) =>
             {
                 Err(OperationError::IsLeader { member })
             }
-            (Plan::Switchover { .. }, Some(_)) => Ok(()),
-            (Plan::Restart { role, pending, version_below, .. }, _) => {
+            (ScheduledPlan::Switchover { .. }, Some(_)) => Ok(()),
+            (ScheduledPlan::Restart { role, pending, version_below, .. }, _) => {
                 let invalid =
                     RestartConditions { role, pending: *pending, version_below }.invalid();
                 invalid.map_or(Ok(()), |condition| Err(OperationError::RestartCondition(condition)))

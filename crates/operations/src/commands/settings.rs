@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_config::Finding;
 use howdah_config::cluster::{self, Change, Edit};
-use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::command::ChangeSettings;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::ClusterView;
@@ -161,7 +161,7 @@ pub async fn checked(
     let edited = checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
     let changes = cluster::changes(&state.settings, &edited.settings);
     if !changes.is_empty() {
-        state.admit(Request::Settings)?;
+        state.admit(ActivityRequest::Settings)?;
     }
     let mut response = EditConfigResponse {
         version: seen,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use howdah_core::cluster::command::{AdvancePromotion, GrantBootstrap, PromotionStep};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::cluster::standby_cluster::{Risk, StandbyRefusal};
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, Reason, level};
 use howdah_node::{Seen, clock};
@@ -53,7 +53,7 @@ impl Perform for Promote {
         let mut shown = None;
         let mut report = |why: StandbyRefusal| {
             if shown.replace(why.clone()).as_ref() != Some(&why) {
-                run.step(Step::AwaitsSource(why));
+                run.step(ProgressStep::AwaitsSource(why));
             }
         };
         loop {

@@ -3,7 +3,7 @@
 use howdah_core::cluster::command::RequestSwitchover;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::{Check, first_unmet};
-use howdah_core::progress::Step;
+use howdah_core::progress::ProgressStep;
 use howdah_core::{MemberName, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::control::SwitchoverRequest;
@@ -65,7 +65,7 @@ impl Perform for SwitchoverRequest {
         let epoch = state.epoch();
         let at = clock::wall();
         run.apply(RequestSwitchover { epoch, from: from.clone(), to: to.clone(), at }).await?;
-        run.step(Step::HandoverRequested { from, to: to.clone() });
+        run.step(ProgressStep::HandoverRequested { from, to: to.clone() });
         let done =
             leader_change::follow(run, epoch, Some(to), run.node.timings().switchover_result)
                 .await?;

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
-use howdah_core::progress::{Ending, Progress, Step};
+use howdah_core::progress::{Ending, Progress, ProgressStep};
 use howdah_core::status::ClusterView;
 use howdah_core::{Audit, Command, level};
 use howdah_node::{NodeHandle, Proposer, Seen, clock};
@@ -87,7 +87,7 @@ impl Run {
         Audit { id: rand::random(), at: clock::wall(), who, from, through, operation, end: None }
     }
 
-    pub fn step(&self, step: Step) {
+    pub fn step(&self, step: ProgressStep) {
         self.report(Progress::Step(step));
     }
 

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::Request;
-use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Plan, Scheduled};
-use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Scheduled, ScheduledPlan};
+use howdah_core::cluster::activity::sequence::{
+    Sequence, SequenceKind, SequenceStep, SequenceTask,
+};
 use howdah_core::level::V0_4_0;
 use howdah_core::status::{ClusterView, MemberReport, RestartConditions, RestartOrder};
 use howdah_core::{MemberName, Operation, OperationError};
@@ -25,7 +27,8 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
     let mut timeouts_ms = BTreeMap::new();
     // The conditions are checked only once, because each restart changes them.
     for entry in entries {
-        let Plan::Restart { role, pending, version_below, timeout_ms } = &entry.plan else {
+        let ScheduledPlan::Restart { role, pending, version_below, timeout_ms } = &entry.plan
+        else {
             continue;
         };
         let conditions = RestartConditions { role, pending: *pending, version_below };
@@ -43,26 +46,30 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
     }
     let members: Vec<_> =
         report.members.iter().filter(|member| timeouts_ms.contains_key(&member.name)).collect();
-    let restart =
-        |name: &MemberName| Task::RestartPostgres { timeout_ms: timeouts_ms[name], only: None };
-    let steps = RestartOrder::of(&members).steps(&report.members, Kind::ScheduledRestart, restart);
+    let restart = |name: &MemberName| SequenceTask::RestartPostgres {
+        timeout_ms: timeouts_ms[name],
+        only: None,
+    };
+    let steps =
+        RestartOrder::of(&members).steps(&report.members, SequenceKind::ScheduledRestart, restart);
     if steps.is_empty() {
         return;
     }
-    if !node.state().permits(Request::Restart) {
-        let idle = |view: &ClusterView<'_>| view.state.permits(Request::Restart).then_some(());
+    if !node.state().permits(ActivityRequest::Restart) {
+        let idle =
+            |view: &ClusterView<'_>| view.state.permits(ActivityRequest::Restart).then_some(());
         node.wait_until(WAIT_LIMIT, idle).await;
         tokio::time::sleep(READING_TIME).await;
     }
     let state = node.state();
-    if let Err(why) = state.admit(Request::Restart) {
+    if let Err(why) = state.admit(ActivityRequest::Restart) {
         for member in timeouts_ms.keys() {
             let operation = Operation::Restart { member: member.0.clone() };
             perform(node, Skipped { operation, why: why.clone() }).await;
         }
         return;
     }
-    let sequence = Sequence::after(state.sequence.as_ref(), Kind::ScheduledRestart, steps);
+    let sequence = Sequence::after(state.sequence.as_ref(), SequenceKind::ScheduledRestart, steps);
     let stopped = match state.feature_level >= V0_4_0 {
         true => run_in_cluster(node, &sequence).await,
         false => run_in_this_agent(node, &sequence).await,
@@ -89,7 +96,7 @@ async fn run_in_cluster(
         own.is_none_or(|own| own.position().is_none()).then(|| own.cloned())
     };
     let ended = node.until(when_ended).await?;
-    for Step { member, task, result, .. } in &ended.steps {
+    for SequenceStep { member, task, result, .. } in &ended.steps {
         if let Some(Err(cause)) = result {
             report_failure(node, task.operation(member), cause.clone());
         }
@@ -107,8 +114,8 @@ async fn run_in_this_agent(
     node: &Arc<NodeHandle>,
     sequence: &Sequence,
 ) -> Option<(usize, MemberName)> {
-    for (index, Step { member, task, .. }) in sequence.steps.iter().enumerate() {
-        let Task::RestartPostgres { timeout_ms, .. } = *task else {
+    for (index, SequenceStep { member, task, .. }) in sequence.steps.iter().enumerate() {
+        let SequenceTask::RestartPostgres { timeout_ms, .. } = *task else {
             let written = node.with_view(|view| view.leader_lsn());
             let replayed = |view: &ClusterView<'_>| {
                 let standby = view.recent_status(member).filter(|status| status.is_standby());

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::member::health::{Check, CheckOrder, CheckResult, Excuse, Symptom};
-use howdah_core::member::host::Event;
+use howdah_core::member::health::{CheckOrder, CheckResult, ClientCheck, Excuse, Symptom};
+use howdah_core::member::host::HostEvent;
 use howdah_core::status::problem::VolumeState;
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem};
@@ -111,7 +111,7 @@ impl Probes {
     }
 
     /// Runs until the agent ends.
-    pub async fn watch_clients(self: Arc<Self>, report: impl Fn(Event)) {
+    pub async fn watch_clients(self: Arc<Self>, report: impl Fn(HostEvent)) {
         let mut known: Option<Memory> = None;
         let mut due = next_tick(TICK);
         loop {
@@ -134,7 +134,7 @@ impl Probes {
                 if let CheckResult::Excused(Excuse::AgentAccess | Excuse::Connections) = result {
                     due = next_tick(REFUSAL_PAUSE);
                 }
-                report(Event::Checked(Check { pid: order.pid, started_at, result }));
+                report(HostEvent::Checked(ClientCheck { pid: order.pid, started_at, result }));
             }
         }
     }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use howdah_core::member::host::{Event, Probe, ProbeResult, ServerStatus};
+use howdah_core::member::host::{HostEvent, Probe, ProbeResult, ServerStatus};
 use howdah_os::clock::next_tick;
 use howdah_pgdata::server::process::is_only_slow;
 use howdah_pgdata::session::{DATABASES, Session, SessionError};
@@ -61,7 +61,7 @@ impl KeptSession {
 impl Probes {
     /// Probes the server until the agent ends. The interval is normally `ttl`/10, or twice as
     /// long while the results do not change.
-    pub async fn watch(self: Arc<Self>, report: impl Fn(Event)) {
+    pub async fn watch(self: Arc<Self>, report: impl Fn(HostEvent)) {
         let mut last = None;
         let mut kept = None;
         let mut failures = 0;
@@ -130,7 +130,7 @@ impl Probes {
                     last = Some(seen.clone());
                 }
                 let probe = Probe { pid: postmaster.pid, started_at, result };
-                report(Event::Probed(probe));
+                report(HostEvent::Probed(probe));
             } else {
                 (kept, failures) = (None, 0);
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Position;
-use howdah_core::member::host::{DiskEvidence, Event};
+use howdah_core::member::host::{DiskEvidence, HostEvent};
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::data::signals;
 
@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 impl Probes {
     /// Runs until the agent ends.
-    pub async fn watch_disk(self: Arc<Self>, report: impl Fn(Event)) {
+    pub async fn watch_disk(self: Arc<Self>, report: impl Fn(HostEvent)) {
         let mut last_record = None;
         loop {
             self.state.read_disk_now.notified().await;
@@ -37,7 +37,7 @@ impl Probes {
     async fn read_disk(
         &self,
         last_record: &mut Option<(i32, Position)>,
-    ) -> Result<Option<Event>, RequestError> {
+    ) -> Result<Option<HostEvent>, RequestError> {
         let Some(server) = self.server.guard_status().await?.postmaster else { return Ok(None) };
         let pid = server.pid;
         let data_dir = self.context.data_dir();
@@ -50,13 +50,16 @@ impl Probes {
                 return Ok(None);
             }
             tracing::warn!("standby.signal is missing, so PostgreSQL may have been promoted");
-            return Ok(Some(Event::SeenOnDisk { pid, evidence: DiskEvidence::NoStandbySignal }));
+            return Ok(Some(HostEvent::SeenOnDisk {
+                pid,
+                evidence: DiskEvidence::NoStandbySignal,
+            }));
         }
         let control = ControlData::read(self.context.install(), &data_dir).await?;
         let known = last_record.take().filter(|(of, _)| *of == pid);
         let from = known.map_or(control.scan_start(), |(_, record)| record);
         let (end, _) = self.data.scan_wal(&control, from).await?;
         *last_record = Some((pid, Position { lsn: end.last_record, ..end.position }));
-        Ok(Some(Event::SeenOnDisk { pid, evidence: DiskEvidence::WalEnd(end.position.lsn) }))
+        Ok(Some(HostEvent::SeenOnDisk { pid, evidence: DiskEvidence::WalEnd(end.position.lsn) }))
     }
 }

@@ -8,7 +8,7 @@ mod passwords;
 
 use std::time::Duration;
 
-use howdah_core::provision::{Change, Database, Objects};
+use howdah_core::provision::{Database, ObjectChange, Objects};
 use howdah_pgdata::roles::UNLOGGED;
 use howdah_pgdata::session::{Session, SessionError, get, identifier, literal};
 use howdah_pgdata::versions;
@@ -40,11 +40,11 @@ pub enum ProvisionError {
     #[error("cannot read the roles and databases: {0}")]
     Read(#[from] SessionError),
     #[error("cannot {change}: {cause}")]
-    Change { change: Change, cause: SessionError },
+    Change { change: ObjectChange, cause: SessionError },
     #[error(
         "PostgreSQL has accepted the statement to {0}, but it has had no effect; make this change with SQL"
     )]
-    NoEffect(Change),
+    NoEffect(ObjectChange),
     #[error(
         "the leader has the roles and databases, but too few standbys have confirmed them, so a failover can undo \
          them; see `howdah doctor`, and run `howdah apply` again"
@@ -58,7 +58,7 @@ pub async fn provision(
     wanted: &Objects,
     reserved: &[&str],
     dry_run: bool,
-) -> Result<Vec<Change>, ProvisionError> {
+) -> Result<Vec<ObjectChange>, ProvisionError> {
     if let Some(name) = reserved.iter().find(|name| wanted.roles.contains_key(**name)) {
         return Err(ProvisionError::Reserved((*name).to_owned()));
     }
@@ -72,7 +72,7 @@ pub async fn provision(
         // An earlier attempt may have made changes that only the leader has.
         let is_pending = changes.is_empty()
             && !postgres.probes.is_replicated(&work.session, PLANNING_LIMIT).await?;
-        return Ok(if is_pending { vec![Change::Replicate] } else { changes });
+        return Ok(if is_pending { vec![ObjectChange::Replicate] } else { changes });
     }
     for change in &changes {
         work.make(change).await?;
@@ -95,7 +95,11 @@ struct Work<'a> {
 
 impl Work<'_> {
     /// Finds what would fail, before anything changes.
-    async fn check(&self, present: &Objects, changes: &[Change]) -> Result<(), ProvisionError> {
+    async fn check(
+        &self,
+        present: &Objects,
+        changes: &[ObjectChange],
+    ) -> Result<(), ProvisionError> {
         if let Some(name) = self.wanted.missing_role(present) {
             return Err(ProvisionError::MissingRole(name.clone()));
         }
@@ -105,7 +109,7 @@ impl Work<'_> {
             }
         }
         for change in changes {
-            let Change::CreateExtension { name, .. } = change else { continue };
+            let ObjectChange::CreateExtension { name, .. } = change else { continue };
             let sql = "SELECT FROM pg_available_extensions WHERE name::text = $1";
             if self.session.query(sql, &[name]).await?.is_empty() {
                 return Err(ProvisionError::MissingExtension(name.clone()));
@@ -115,7 +119,7 @@ impl Work<'_> {
     }
 
     /// Changes the roles in a transaction, and rolls it back.
-    async fn rehearse(&self, changes: &[Change]) -> Result<(), ProvisionError> {
+    async fn rehearse(&self, changes: &[ObjectChange]) -> Result<(), ProvisionError> {
         self.session.execute("BEGIN").await?;
         for change in changes.iter().filter(|change| change.role().is_some()) {
             match self.make(change).await {
@@ -162,16 +166,16 @@ impl Work<'_> {
         Ok(present.databases.get("template0").and_then(|template| mismatch(&wanted, template)))
     }
 
-    async fn make(&self, change: &Change) -> Result<(), ProvisionError> {
+    async fn make(&self, change: &ObjectChange) -> Result<(), ProvisionError> {
         let sql = statement(change, self.wanted);
         let major = self.postgres.install().major;
         let made = async {
             match change {
-                Change::CreateExtension { database, .. } => {
+                ObjectChange::CreateExtension { database, .. } => {
                     let session = self.postgres.sessions.session_in(database, STATEMENT_LIMIT);
                     session.await?.for_long_work().await?.execute(&sql).await
                 }
-                Change::Revoke { role, group } if versions::has_several_grantors(major) => {
+                ObjectChange::Revoke { role, group } if versions::has_several_grantors(major) => {
                     let query = format!(
                         "SELECT pg_get_userbyid(grantor)::text FROM pg_auth_members \
                          WHERE pg_get_userbyid(member) = {} AND pg_get_userbyid(roleid) = {}",
@@ -219,23 +223,27 @@ fn mismatch(wanted: &Database, template: &Database) -> Option<String> {
         .then(|| format!("the locale {locale} does not fit the encoding {encoding}; write both `encoding` and `locale`"))
 }
 
-fn statement(change: &Change, wanted: &Objects) -> String {
+fn statement(change: &ObjectChange, wanted: &Objects) -> String {
     let quoted = |name: &String| identifier(name);
     match change {
-        Change::Replicate => String::new(),
-        Change::CreateRole(role) => format!("CREATE ROLE {}", quoted(role)),
-        Change::SetAttributes { role, keywords } => {
+        ObjectChange::Replicate => String::new(),
+        ObjectChange::CreateRole(role) => format!("CREATE ROLE {}", quoted(role)),
+        ObjectChange::SetAttributes { role, keywords } => {
             format!("ALTER ROLE {} {}", quoted(role), keywords.join(" "))
         }
-        Change::SetPassword(role) => {
+        ObjectChange::SetPassword(role) => {
             let password = wanted.roles.get(role).and_then(|role| role.password.as_ref());
             let value =
                 password.map_or("NULL".to_owned(), |password| literal(&verifier(password).0));
             format!("ALTER ROLE {} PASSWORD {value}", quoted(role))
         }
-        Change::Grant { role, group } => format!("GRANT {} TO {}", quoted(group), quoted(role)),
-        Change::Revoke { role, group } => format!("REVOKE {} FROM {}", quoted(group), quoted(role)),
-        Change::CreateDatabase { name, owner } => {
+        ObjectChange::Grant { role, group } => {
+            format!("GRANT {} TO {}", quoted(group), quoted(role))
+        }
+        ObjectChange::Revoke { role, group } => {
+            format!("REVOKE {} FROM {}", quoted(group), quoted(role))
+        }
+        ObjectChange::CreateDatabase { name, owner } => {
             let Database { encoding, locale, .. } =
                 wanted.databases.get(name).cloned().unwrap_or_default();
             let options = [
@@ -251,11 +259,11 @@ fn statement(change: &Change, wanted: &Objects) -> String {
                 String::from_iter(options.into_iter().flatten())
             )
         }
-        Change::SetOwner { database, owner } => {
+        ObjectChange::SetOwner { database, owner } => {
             format!("ALTER DATABASE {} OWNER TO {}", quoted(database), quoted(owner))
         }
         // The agent's sessions would otherwise create it in pg_catalog.
-        Change::CreateExtension { name, .. } => format!(
+        ObjectChange::CreateExtension { name, .. } => format!(
             "SET search_path = public; CREATE EXTENSION IF NOT EXISTS {} CASCADE",
             quoted(name)
         ),
@@ -268,7 +276,7 @@ mod tests {
 
     #[test]
     fn names_stay_names() {
-        let change = Change::Grant { role: "a\"; DROP".into(), group: "B".into() };
+        let change = ObjectChange::Grant { role: "a\"; DROP".into(), group: "B".into() };
         assert_eq!(statement(&change, &Objects::default()), r#"GRANT "B" TO "a""; DROP""#);
     }
 

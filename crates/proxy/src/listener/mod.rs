@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_core::options::proxy::{Kind, Limits};
+use howdah_core::options::proxy::{Limits, PortKind};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -94,7 +94,7 @@ pub enum NoServer {
 /// One port of the proxy.
 #[derive(Debug)]
 pub struct Listener {
-    pub kind: Kind,
+    pub kind: PortKind,
     pub limits: Limits,
     pub connector: Arc<Connector>,
     pub admission: Arc<Admission>,
@@ -132,7 +132,7 @@ impl Drop for Counted<'_> {
 
 impl Listener {
     pub fn new(
-        kind: Kind,
+        kind: PortKind,
         limits: Limits,
         (connector, admission): (Arc<Connector>, Arc<Admission>),
         routing: watch::Receiver<Arc<RoutingState>>,
@@ -162,7 +162,7 @@ impl Listener {
 
     /// Whether the sessions of a client use the same server.
     pub fn has_affinity(&self) -> bool {
-        self.limits.read_affinity && self.kind != Kind::Write
+        self.limits.read_affinity && self.kind != PortKind::Write
     }
 
     pub fn connections(&self) -> usize {
@@ -285,7 +285,7 @@ impl Listener {
     ) -> Result<Target, String> {
         let routes = &routing.routes;
         match self.kind {
-            Kind::Write => match (&routes.write, &routing.primary) {
+            PortKind::Write => match (&routes.write, &routing.primary) {
                 (Write::To(primary), Some(gate)) if gate.epoch() == primary.epoch => Ok(Target {
                     name: primary.name.clone(),
                     address: primary.address.clone(),
@@ -295,13 +295,13 @@ impl Listener {
                 (Write::Wait(why), _) => Err(why.clone()),
                 (Write::To(_), _) => Err("the leader is changing".into()),
             },
-            Kind::Read => self
+            PortKind::Read => self
                 .choose(routing, (&routes.read, &routes.lagging), client, avoid)
                 .ok_or_else(|| match routes.why_no_read.as_str() {
                     "" => "the leader is changing".to_owned(),
                     why => why.to_owned(),
                 }),
-            Kind::Any => self
+            PortKind::Any => self
                 .choose(routing, (&routes.any, &[]), client, avoid)
                 .ok_or_else(|| "no member is reachable".into()),
         }
@@ -348,7 +348,8 @@ impl Listener {
     pub fn addresses(&self) -> Vec<String> {
         let routing = self.routing.borrow();
         let standbys = routing.routes.any.iter().filter(|candidate| {
-            self.kind != Kind::Write && Some(&candidate.address) != routing.primary_address.as_ref()
+            self.kind != PortKind::Write
+                && Some(&candidate.address) != routing.primary_address.as_ref()
         });
         standbys
             .map(|candidate| &candidate.address)
@@ -386,9 +387,9 @@ impl Listener {
 
     pub fn unavailable(&self, why: &str) -> ErrorResponse {
         let message = match self.kind {
-            Kind::Write => "no primary is available",
-            Kind::Read => "no standby is available",
-            Kind::Any => "no server is available",
+            PortKind::Write => "no primary is available",
+            PortKind::Read => "no standby is available",
+            PortKind::Any => "no server is available",
         };
         ErrorResponse { detail: why.to_owned(), ..ErrorResponse::new(CANNOT_CONNECT_NOW, message) }
     }

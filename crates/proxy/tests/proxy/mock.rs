@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use howdah_core::{BootInstant, Epoch};
 use howdah_proxy::route::{Backend, Leader, ReadExclusion, Topology};
-use howdah_proxy::{Kind, Limits, Options, Proxy};
+use howdah_proxy::{Limits, Options, PortKind, Proxy};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -233,12 +233,12 @@ pub fn without_affinity() -> Limits {
 /// A proxy with a read-write port and a read-only port. Returns their addresses.
 pub fn proxy(limits: Limits) -> (Proxy, SocketAddr, SocketAddr) {
     let free_port = SocketAddr::from(([127, 0, 0, 1], 0));
-    let listen = BTreeMap::from([(Kind::Write, free_port), (Kind::Read, free_port)]);
+    let listen = BTreeMap::from([(PortKind::Write, free_port), (PortKind::Read, free_port)]);
     let proxy =
         Proxy::open(&Options { listen, limits, allowlist: Vec::new(), threads: 2 }).unwrap();
     let at =
         |kind| proxy.status().into_iter().find(|listener| listener.kind == kind).unwrap().address;
-    let (write, read) = (at(Kind::Write), at(Kind::Read));
+    let (write, read) = (at(PortKind::Write), at(PortKind::Read));
     (proxy, write, read)
 }
 

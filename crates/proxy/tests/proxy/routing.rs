@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::BootInstant;
-use howdah_proxy::Kind;
+use howdah_proxy::PortKind;
 use howdah_proxy::route::{PrimaryReads, Topology};
 use tokio::io::AsyncWriteExt;
 
@@ -197,7 +197,7 @@ async fn any_port_prefers_members_of_the_same_zone() {
         server("n3", Behavior::Echo).await,
     );
     let free_port = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let listen = [(Kind::Any, free_port), (Kind::Read, free_port)].into();
+    let listen = [(PortKind::Any, free_port), (PortKind::Read, free_port)].into();
     let options = howdah_proxy::Options {
         listen,
         limits: without_affinity(),
@@ -212,7 +212,7 @@ async fn any_port_prefers_members_of_the_same_zone() {
     present.members[2].zone = "b".into();
     proxy.update(&present);
     let mut clients = Vec::new();
-    for kind in [Kind::Any, Kind::Read, Kind::Read] {
+    for kind in [PortKind::Any, PortKind::Read, PortKind::Read] {
         let mut client = client(at(kind)).await;
         assert_eq!(server_name(&mut client).await, "n3", "{kind:?}");
         clients.push(client);
@@ -222,7 +222,7 @@ async fn any_port_prefers_members_of_the_same_zone() {
     proxy.update(&present);
     let mut names = Vec::new();
     for _ in 0..2 {
-        let mut client = client(at(Kind::Any)).await;
+        let mut client = client(at(PortKind::Any)).await;
         names.push(server_name(&mut client).await);
         clients.push(client);
     }

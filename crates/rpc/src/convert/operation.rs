@@ -124,7 +124,7 @@ impl From<Result<(), LocalRefusal>> for peer::RestartResponse {
 
 impl From<TaskResult> for peer::TaskResponse {
     fn from(result: TaskResult) -> Self {
-        let encode = |change: &howdah_core::provision::Change| {
+        let encode = |change: &howdah_core::provision::ObjectChange| {
             serde_json::to_vec(change).unwrap_or_default()
         };
         match result {
@@ -183,4 +183,4 @@ impl From<peer::ReloadResponse> for Result<Reloaded, ReloadError> {
 }
 
 /// What a member has changed, or why it could not.
-pub type TaskResult = Result<Vec<howdah_core::provision::Change>, Diagnostic>;
+pub type TaskResult = Result<Vec<howdah_core::provision::ObjectChange>, Diagnostic>;

@@ -10,7 +10,7 @@ use howdah_core::cluster::command::{
     RequestSwitchover, RetireNode, SetFence, SetPause, TransferLease, UpsertMember,
 };
 use howdah_core::cluster::history::event::{AsyncReason, CancelReason, ReleaseReason};
-use howdah_core::cluster::record::{Ballot, Member};
+use howdah_core::cluster::record::{Ballot, MemberRecord};
 use howdah_core::cluster::sites::SITE;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
@@ -139,7 +139,7 @@ impl World {
         let name = args.member()?;
         let node_id = NodeId(args.number("node")?.ok_or("node=N is missing")?);
         let feature_level = args.number("level")?.unwrap_or(FEATURE_LEVEL);
-        let mut member = Member { node_id, feature_level, ..Member::default() };
+        let mut member = MemberRecord { node_id, feature_level, ..MemberRecord::default() };
         member.tags.other.extend(args.text("site").map(|site| (SITE.into(), site.into())));
         self.members.entry(name.clone()).or_default();
         self.commit(Command::from(UpsertMember { name, member, at: WallTime(0) }))
@@ -225,7 +225,8 @@ impl World {
         for (number, name) in (1..).zip(names) {
             let (incarnation, data_id) = (Incarnation(number * 100), DataId(number));
             self.members.insert(name.into(), MemberIds { incarnation, data_id });
-            let member = Member { node_id: NodeId(number), feature_level, ..Member::default() };
+            let member =
+                MemberRecord { node_id: NodeId(number), feature_level, ..MemberRecord::default() };
             self.commit(Command::from(UpsertMember {
                 name: name.into(),
                 member,

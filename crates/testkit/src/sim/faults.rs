@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::command::{Failover, RequestSwitchover, SetFence, SetPause};
 use howdah_core::member::health::Symptom;
-use howdah_core::member::host::Event;
+use howdah_core::member::host::HostEvent;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{BootInstant, Command, DataId, Incarnation, MemberName, WallTime};
 
@@ -179,7 +179,7 @@ impl Sim {
                 "its disk is full"
             }
             Fault::Shutdown { fast } => {
-                machine.tell(now, Event::Terminate { fast });
+                machine.tell(now, HostEvent::Terminate { fast });
                 "shutdown requested"
             }
             _ => {

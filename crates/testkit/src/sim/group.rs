@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::cluster::command::{RetireNode, UpsertMember, UpsertWitness};
-use howdah_core::cluster::voters::{self, Contact, Step};
+use howdah_core::cluster::voters::{self, Contact, VoterStep};
 use howdah_core::{BootInstant, Command, MemberName, NodeId, WallTime};
 
 use super::machine::host::Disk;
@@ -181,7 +181,8 @@ impl Sim {
     fn record_node(&mut self, name: &MemberName, node_id: NodeId) {
         let (name, at, feature_level) = (name.clone(), WallTime(0), self.installed_level(name));
         let tags = self.sites.tags_of(&name);
-        let member = howdah_core::Member { node_id, feature_level, tags, ..Default::default() };
+        let member =
+            howdah_core::MemberRecord { node_id, feature_level, tags, ..Default::default() };
         self.commit(if name.as_str() == WITNESS {
             Command::from(UpsertWitness { name, member, at })
         } else {
@@ -206,10 +207,10 @@ impl Sim {
             voters::Node { id: *id, member, votes, contact, has_log: node.responds }
         });
         match voters::next_step(&self.state, &nodes.collect::<Vec<_>>(), leader) {
-            Some(Step::SetVoters(voters)) => group.next_voters = Some(voters),
-            Some(Step::HandOver(successor)) => group.leader = successor,
-            Some(Step::DropNode(id)) => _ = group.nodes.remove(&id),
-            Some(Step::Propose(command)) => self.commit(*command),
+            Some(VoterStep::SetVoters(voters)) => group.next_voters = Some(voters),
+            Some(VoterStep::HandOver(successor)) => group.leader = successor,
+            Some(VoterStep::DropNode(id)) => _ = group.nodes.remove(&id),
+            Some(VoterStep::Propose(command)) => self.commit(*command),
             None => {}
         }
     }

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_core::cluster::activity::Request;
-use howdah_core::cluster::activity::sequence::{Kind, Task};
+use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::activity::sequence::{SequenceKind, SequenceTask};
 use howdah_core::cluster::operation::Success;
 
 use super::Sim;
@@ -21,7 +21,7 @@ pub enum Subject {
     Apply,
     /// The leader's machine crashes, so that its supporters withdraw.
     Withdrawal,
-    Sequence(Kind),
+    Sequence(SequenceKind),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,9 +92,9 @@ impl Subject {
             Self::Restore => {
                 sim.archive_wal();
                 sim.run_for(Duration::from_secs(1))?;
-                sim.request(Request::Restore);
+                sim.request(ActivityRequest::Restore);
             }
-            Self::Apply => _ = sim.request(Request::Apply),
+            Self::Apply => _ = sim.request(ActivityRequest::Apply),
             Self::Withdrawal => sim.crash_leader(),
             Self::Sequence(kind) => sim.begin_sequence(kind).ok_or("there is no leader")?,
         }
@@ -126,7 +126,7 @@ impl Subject {
             let (old, new) = (&before.machines[&step.member], &sim.machines[&step.member]);
             let agent = |machine: &super::Machine| machine.agent.as_ref().map(|one| one.started_at);
             let is_true = match (&step.task, &step.result) {
-                (Task::RestartPostgres { .. }, Some(Ok(result))) => {
+                (SequenceTask::RestartPostgres { .. }, Some(Ok(result))) => {
                     result.is_some() && new.servers_started > old.servers_started
                 }
                 (_, Some(Ok(Some(Success::AgentRestarted { .. })))) => agent(new) != agent(old),

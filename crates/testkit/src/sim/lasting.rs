@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_core::member::host::Request;
+use howdah_core::member::host::HostRequest;
 
 use super::Sim;
 use super::faults::Fault;
@@ -24,14 +24,14 @@ enum Defect {
 }
 
 /// The kinds of work that grow with the data.
-const GROWING: [fn(&Request) -> bool; 7] = [
-    |request| matches!(request, Request::Promote { .. }),
-    |request| matches!(request, Request::Start(_)),
-    |request| matches!(request, Request::Checkpoint),
-    |request| matches!(request, Request::ShutDown { .. } | Request::HandOver { .. }),
-    |request| matches!(request, Request::PrepareRewind { .. } | Request::Rewind { .. }),
-    |request| matches!(request, Request::Copy { .. }),
-    |request| matches!(request, Request::FetchWal(_) | Request::AddWal(_)),
+const GROWING: [fn(&HostRequest) -> bool; 7] = [
+    |request| matches!(request, HostRequest::Promote { .. }),
+    |request| matches!(request, HostRequest::Start(_)),
+    |request| matches!(request, HostRequest::Checkpoint),
+    |request| matches!(request, HostRequest::ShutDown { .. } | HostRequest::HandOver { .. }),
+    |request| matches!(request, HostRequest::PrepareRewind { .. } | HostRequest::Rewind { .. }),
+    |request| matches!(request, HostRequest::Copy { .. }),
+    |request| matches!(request, HostRequest::FetchWal(_) | HostRequest::AddWal(_)),
 ];
 
 #[derive(Clone, Debug, Default)]
@@ -64,16 +64,16 @@ impl Lasting {
         self.defect_of(name) == Some(Defect::IsSilent)
     }
 
-    pub fn prevents(&self, name: &MemberName, request: &Request) -> bool {
+    pub fn prevents(&self, name: &MemberName, request: &HostRequest) -> bool {
         matches!(
             (self.defect_of(name), request),
-            (Some(Defect::CannotStart), Request::Start(_))
-                | (Some(Defect::CannotPromote), Request::BlockClients)
+            (Some(Defect::CannotStart), HostRequest::Start(_))
+                | (Some(Defect::CannotPromote), HostRequest::BlockClients)
         )
     }
 
     /// How much longer than usual the request takes.
-    pub fn delay_of(&self, request: &Request) -> Duration {
+    pub fn delay_of(&self, request: &HostRequest) -> Duration {
         self.slow
             .filter(|(kind, _)| GROWING[*kind](request))
             .map_or(Duration::ZERO, |(_, takes)| takes)
@@ -135,8 +135,8 @@ impl Sim {
     /// Whether the agent gives up its wait for PostgreSQL, which makes progress until the request is due.
     pub(super) fn gives_up(&self, running: &mut Running) -> bool {
         let limit = match running.request {
-            Request::Promote { .. } => self.timings.promotion_failed,
-            Request::HandOver { .. } => self.timings.shutdown_progress,
+            HostRequest::Promote { .. } => self.timings.promotion_failed,
+            HostRequest::HandOver { .. } => self.timings.shutdown_progress,
             _ => return false,
         };
         running.timer.note_progress(self.now.min(running.due).since(running.began));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::activity::sequence::Kind;
+use howdah_core::cluster::activity::sequence::SequenceKind;
 use howdah_core::cluster::command::{RequestSwitchover, SetPause};
 use howdah_core::cluster::sites::DEFAULT_SITE;
 use howdah_core::cluster::sync::choose::Mode;
@@ -85,12 +85,12 @@ impl Sim {
             (2, Some(other)) if !self.state.settings.is_strict() => {
                 self.remove_healthy(&leader, &other)
             }
-            (3, _) => self.restart_all(Kind::AgentRestart),
+            (3, _) => self.restart_all(SequenceKind::AgentRestart),
             (4, _) => [true, false].into_iter().try_for_each(|paused| {
                 self.commit(SetPause { paused, at: WallTime(0) }.into());
                 self.run_until(|sim| sim.state.paused() == paused)
             }),
-            _ => self.restart_all(Kind::RollingRestart),
+            _ => self.restart_all(SequenceKind::RollingRestart),
         }?;
         self.come_to_rest()
     }
@@ -146,7 +146,7 @@ impl Sim {
         })
     }
 
-    fn restart_all(&mut self, kind: Kind) -> Result<(), String> {
+    fn restart_all(&mut self, kind: SequenceKind) -> Result<(), String> {
         let completed =
             |sim: &Self| sim.report.situations.get("have completed a sequence").copied();
         let before = completed(self);

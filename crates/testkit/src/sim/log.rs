@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::member::host::{Answer, Event, TaskId};
+use howdah_core::member::host::{Answer, HostEvent, TaskId};
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, ChangeKind, Command, MemberName, Outcome};
 
@@ -223,7 +223,7 @@ impl Sim {
         };
         agent.known = Some(applied);
         if let Some(state) = self.states.get(applied.wrapping_sub(self.first_state)) {
-            agent.inbox.push((now, Event::Applied(state.clone())));
+            agent.inbox.push((now, HostEvent::Applied(state.clone())));
         }
     }
 

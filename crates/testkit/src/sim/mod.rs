@@ -33,7 +33,7 @@ pub use checks::availability::Exception;
 use howdah_core::cluster::activity::applying::Applying;
 use howdah_core::cluster::command::{FoundGroup, UpsertMember};
 use howdah_core::member::cascade::WalSource;
-use howdah_core::member::host::{Event, PeerReport};
+use howdah_core::member::host::{HostEvent, PeerReport};
 use howdah_core::member::reason::Reason;
 use howdah_core::member::{Config, Random};
 use howdah_core::procedure::{CurrentStep, Restore};
@@ -194,7 +194,7 @@ impl Sim {
     }
 
     fn add_member(&mut self, name: MemberName) {
-        let member = howdah_core::Member {
+        let member = howdah_core::MemberRecord {
             node_id: NodeId(self.machines.len() as u64 + 1),
             tags: self.sites.tags_of(&name),
             feature_level: self.installed_level(&name),
@@ -410,7 +410,7 @@ impl Sim {
             machine.guard.lease.reset();
             machine.guard.support.forget_terms();
             machine.guard.incarnation = new_incarnation;
-            machine.tell(now, Event::DeadlineFired { new_incarnation });
+            machine.tell(now, HostEvent::DeadlineFired { new_incarnation });
             self.record(format!("{name}: the guard killed PostgreSQL at the deadline"));
         }
     }
@@ -505,7 +505,7 @@ impl Sim {
             }
             let Some(agent) = &mut machine.agent else { continue };
             agent.peers.extend(reports.iter().filter(|(peer, _)| peer != name).cloned());
-            agent.inbox.push((now, Event::Peers(agent.peers.clone())));
+            agent.inbox.push((now, HostEvent::Peers(agent.peers.clone())));
         }
     }
 

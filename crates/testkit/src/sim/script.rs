@@ -7,7 +7,7 @@ use std::time::Duration;
 use howdah_core::cluster::command::{FoundGroup, UpsertMember};
 use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::Identity;
-use howdah_core::member::host::Request;
+use howdah_core::member::host::HostRequest;
 use howdah_core::member::view::Replay;
 use howdah_core::{
     ClusterId, Command, DataId, Decision, Epoch, HistoryEntry, MemberName, Position, Settings,
@@ -42,7 +42,7 @@ impl Script {
     }
 
     /// Whether the script lets this request fail.
-    pub fn fails(&mut self, name: &MemberName, request: &Request) -> bool {
+    pub fn fails(&mut self, name: &MemberName, request: &HostRequest) -> bool {
         !self.failing.is_empty() && self.fails_kind(name, variant(&format!("{request:?}")))
     }
 

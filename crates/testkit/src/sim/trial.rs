@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::recovery::{Plan, Survivor};
+use howdah_core::cluster::recovery::{RecoveryPlan, Survivor};
 use howdah_core::cluster::upgrade::WayBack;
 use howdah_core::{ClusterId, ClusterState, MemberName, Settings};
 
@@ -104,8 +104,11 @@ impl Sim {
             let data_id = Some(self.machines[&name.into()].disk.identity.data_id);
             Survivor { name: name.into(), data_id, has_log: true }
         };
-        let plan = Plan { survivors: ["d1", "d2"].map(survivor).into(), ..Plan::default() };
-        let plan = Plan { lost: plan.silent(&self.state), ..plan };
+        let plan = RecoveryPlan {
+            survivors: ["d1", "d2"].map(survivor).into(),
+            ..RecoveryPlan::default()
+        };
+        let plan = RecoveryPlan { lost: plan.silent(&self.state), ..plan };
         let state = self.state.recovered(&plan, &self.new_group(&"d1".into(), ClusterId(2)));
         state.members.keys().filter(|name| state.site_may_lead(name)).cloned().collect()
     }

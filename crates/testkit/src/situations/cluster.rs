@@ -37,12 +37,12 @@ pub struct Situation {
 
 fn first_state(at: WallTime) -> ClusterState {
     let member = |(name, number): (&str, u64)| {
-        let member = Member {
+        let member = howdah_core::MemberRecord {
             node_id: NodeId(number),
             postgres_address: format!("10.0.0.{number}:5432"),
             api_url: format!("https://10.0.0.{number}:8008/patroni"),
             feature_level: FEATURE_LEVEL,
-            ..Member::default()
+            ..howdah_core::MemberRecord::default()
         };
         (name.into(), member)
     };

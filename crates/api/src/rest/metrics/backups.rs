@@ -2,7 +2,7 @@
 
 use howdah_core::WallTime;
 use howdah_core::cluster::backup::stores::StoreName;
-use howdah_core::cluster::backup::{Archive, BACKUP, Done, Task};
+use howdah_core::cluster::backup::{Archive, BACKUP, Done, StoreTask};
 use howdah_core::status::{BackupFacts, ClusterView};
 
 use super::Page;
@@ -24,7 +24,7 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
             at.unwrap_or_default().0 as f64 / 1000.0,
         );
     };
-    for (name, task) in [("backup", BACKUP), ("drill", Task::Drill)] {
+    for (name, task) in [("backup", BACKUP), ("drill", StoreTask::Drill)] {
         let last = |is_ok: bool| {
             backups
                 .results_of(&task)
@@ -64,7 +64,7 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "1 if the archive has a gap after the last full backup",
         f64::from(u8::from(has_gap)),
     );
-    let recovery_ms = match backups.last_success(&Task::Drill).map(|ended| &ended.result) {
+    let recovery_ms = match backups.last_success(&StoreTask::Drill).map(|ended| &ended.result) {
         Some(Ok(Done::Drilled { recovery_ms, .. })) => *recovery_ms,
         _ => 0,
     };

@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn proxy_metrics_are_also_exported_under_their_older_names() {
         let port = ListenerStatus {
-            kind: howdah_proxy::Kind::Write,
+            kind: howdah_proxy::PortKind::Write,
             address: "127.0.0.1:5000".parse().unwrap(),
             connections: 7,
             sessions: 6,

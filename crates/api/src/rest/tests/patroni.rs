@@ -3,7 +3,7 @@
 use super::*;
 
 /// The response of a member after a change of its entry in the replicated log.
-fn get_as(member_state: MemberState, change: fn(&mut Member), target: &str) -> Answer {
+fn get_as(member_state: MemberState, change: fn(&mut MemberRecord), target: &str) -> Answer {
     let mut state = state(member_state);
     change(state.members.get_mut(&MemberName::from("n1")).unwrap());
     respond(state, own(member_state), &Metrics::default(), target, Duration::ZERO)
@@ -22,7 +22,7 @@ fn all_paths_for_standbys_apply_noloadbalance_and_the_conditions() {
     ] {
         let excluded = get_as(member_state, |me| me.tags.noloadbalance = true, path);
         assert_eq!(excluded.code, 503, "{path}");
-        let tagged = |me: &mut Member| _ = me.tags.other.insert("fast".into(), "yes".into());
+        let tagged = |me: &mut MemberRecord| _ = me.tags.other.insert("fast".into(), "yes".into());
         for (query, code) in [
             ("tag_zone=a&tag_fast=true&lag=0", 200),
             ("tag_zone=A", 503),
@@ -37,7 +37,7 @@ fn all_paths_for_standbys_apply_noloadbalance_and_the_conditions() {
 
 #[test]
 fn tags_and_hosts_have_patronis_types() {
-    let change = |me: &mut Member| {
+    let change = |me: &mut MemberRecord| {
         me.postgres_address = "[fd00::1]:5433".into();
         (me.tags.nofailover, me.tags.sync_priority) = (true, 2);
     };

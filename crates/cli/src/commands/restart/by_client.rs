@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use howdah_core::Lsn;
-use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::activity::sequence::{
+    Sequence, SequenceKind, SequenceStep, SequenceTask,
+};
 use howdah_core::forecast::Precondition;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberState};
@@ -36,7 +38,7 @@ pub(super) async fn run(
         worst = worst.max(code);
         let can_restart =
             status.member(step.member.as_str()).is_some_and(MemberReport::can_restart);
-        if code != DONE && (sequence.kind != Kind::Restart || can_restart) {
+        if code != DONE && (sequence.kind != SequenceKind::Restart || can_restart) {
             procedure::say_what_is_left_out(format, sequence, index)?;
             return Ok(REFUSED);
         }
@@ -51,33 +53,33 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    async fn carry_out(&self, step: &Step, status: &ClusterReport) -> Result<u8, Failure> {
+    async fn carry_out(&self, step: &SequenceStep, status: &ClusterReport) -> Result<u8, Failure> {
         let name = step.member.as_str();
         let leads = status.is_leader(step.member.as_str());
         let started_at = status.member(name).and_then(|member| member.started_at);
         match step.task {
-            Task::HandOver if leads => {
+            SequenceTask::HandOver if leads => {
                 self.wait_for_candidate("", "no standby has a copy of each logical slot").await?;
                 let code = switchover::to(self.format, self.endpoints, name, "").await?;
                 if code == DONE { self.wait_until_streaming(name, None).await } else { Ok(code) }
             }
-            Task::TakeOver if !leads => {
+            SequenceTask::TakeOver if !leads => {
                 let otherwise = format!("{name} cannot take over, or lacks a slot,");
                 self.wait_for_candidate(name, &otherwise).await?;
                 switchover::to(self.format, self.endpoints, "", name).await
             }
 
-            Task::CatchUp => self.wait_until_streaming(name, None).await,
-            Task::Replay => {
+            SequenceTask::CatchUp => self.wait_until_streaming(name, None).await,
+            SequenceTask::Replay => {
                 let leader = status.members.iter().find(|member| member.leads());
                 self.wait_until_streaming(name, leader.and_then(|leader| leader.receive_lsn)).await
             }
-            Task::RestartPostgres { only, .. }
+            SequenceTask::RestartPostgres { only, .. }
                 if only.zip(started_at).is_some_and(|(wanted, running)| wanted != running) =>
             {
                 Ok(DONE)
             }
-            Task::RestartPostgres { only, .. } => {
+            SequenceTask::RestartPostgres { only, .. } => {
                 // `only` is not set for a lower limit, which a standby does not report as pending while it runs with its
                 // primary's value.
                 let pending = self.args.pending && only.is_some();
@@ -85,7 +87,9 @@ impl Client<'_> {
                 let stream = client::reach(self.endpoints).await?.client.restart(request).await?;
                 follow(self.format, false, stream.into_inner()).await
             }
-            Task::RestartAgent { was_ready } => self.restart_agent(name, was_ready, status).await,
+            SequenceTask::RestartAgent { was_ready } => {
+                self.restart_agent(name, was_ready, status).await
+            }
             // The member has the role that a switchover would give it.
             _ => Ok(DONE),
         }

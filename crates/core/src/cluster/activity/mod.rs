@@ -12,17 +12,17 @@ mod table;
 use std::collections::BTreeSet;
 
 use applying::{Changes, Stage};
-use sequence::{Kind, Sequence};
+use sequence::{Sequence, SequenceKind};
 
 use super::apply::Entry;
-use super::backup::{BackupConflict, Run, Task};
+use super::backup::{BackupConflict, Run, StoreTask};
 use super::command::{EndStep, end_backup_task};
 use super::upgrade::{UpgradeConflict, UpgradeFailure};
 use super::{ClusterState, Command, OperationError, Rejection, Switchover};
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_4_0, V0_5_0};
 use crate::text::Diagnostic;
-pub use table::{Answer, Conflict};
+pub use table::{Conflict, Ruling};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Activity {
@@ -31,7 +31,7 @@ pub enum Activity {
     Upgrade,
     Undo,
     Maintenance,
-    Sequence(Kind),
+    Sequence(SequenceKind),
     Switchover(Switchover),
     /// Any task of the backups other than a restore.
     Backup(Run),
@@ -43,7 +43,7 @@ pub enum Activity {
 
 /// What an operator, a schedule or a member wants to begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Request {
+pub enum ActivityRequest {
     Restore,
     Upgrade,
     Undo,
@@ -73,9 +73,9 @@ pub enum Request {
     Unattended,
 }
 
-impl Request {
-    pub fn for_task(task: &Task) -> Self {
-        if matches!(task, Task::Restore(_)) { Self::Restore } else { Self::Backup }
+impl ActivityRequest {
+    pub fn for_task(task: &StoreTask) -> Self {
+        if matches!(task, StoreTask::Restore(_)) { Self::Restore } else { Self::Backup }
     }
 
     pub fn for_removal(state: &ClusterState, member: &MemberName) -> Self {
@@ -85,8 +85,8 @@ impl Request {
 }
 
 impl Activity {
-    pub fn refuses(&self, request: Request) -> bool {
-        matches!(self.answer(request), Answer::Refuse { .. })
+    pub fn refuses(&self, request: ActivityRequest) -> bool {
+        matches!(self.answer(request), Ruling::Refuse { .. })
     }
 
     /// How the log words the refusal of any request.
@@ -149,19 +149,22 @@ impl ClusterState {
     }
 
     /// Whether no activity refuses the request.
-    pub fn permits(&self, request: Request) -> bool {
+    pub fn permits(&self, request: ActivityRequest) -> bool {
         !self.activities().any(|activity| activity.refuses(request))
     }
 
     /// The answer of the log, which at each feature level is that of its release. Returns the activities to cancel.
-    pub(super) fn admit_to_log(&self, request: Request) -> Result<Vec<Activity>, Rejection> {
+    pub(super) fn admit_to_log(
+        &self,
+        request: ActivityRequest,
+    ) -> Result<Vec<Activity>, Rejection> {
         let level = self.feature_level.max(V0_4_0);
         let mut cancelled = Vec::new();
         for activity in self.activities() {
             match activity.answer(request) {
-                Answer::Refuse { since, .. } if level >= since => return Err(activity.rejection()),
-                Answer::Cancel if level >= V0_5_0 => cancelled.push(activity),
-                Answer::Allow | Answer::Replace | Answer::Cancel | Answer::Refuse { .. } => {}
+                Ruling::Refuse { since, .. } if level >= since => return Err(activity.rejection()),
+                Ruling::Cancel if level >= V0_5_0 => cancelled.push(activity),
+                Ruling::Allow | Ruling::Replace | Ruling::Cancel | Ruling::Refuse { .. } => {}
             }
         }
         Ok(cancelled)

@@ -17,13 +17,13 @@ pub struct Scheduled {
     pub at: WallTime,
     /// The member that restarts or hands over. Its clock decides.
     pub member: MemberName,
-    pub plan: Plan,
+    pub plan: ScheduledPlan,
 }
 
 levels!(struct Scheduled { plan });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Plan {
+pub enum ScheduledPlan {
     Switchover {
         candidate: Option<MemberName>,
     },
@@ -36,21 +36,21 @@ pub enum Plan {
     },
 }
 
-levels!(enum Plan {
+levels!(enum ScheduledPlan {
     V0_2_0: [Switchover, Restart],
 });
 
 impl Scheduled {
     pub fn is_switchover(&self) -> bool {
-        matches!(self.plan, Plan::Switchover { .. })
+        matches!(self.plan, ScheduledPlan::Switchover { .. })
     }
 
     pub fn operation(&self) -> Operation {
         match &self.plan {
-            Plan::Switchover { candidate } => {
+            ScheduledPlan::Switchover { candidate } => {
                 Operation::Switchover { candidate: candidate.clone().map(|name| name.0) }
             }
-            Plan::Restart { .. } => Operation::Restart { member: self.member.0.clone() },
+            ScheduledPlan::Restart { .. } => Operation::Restart { member: self.member.0.clone() },
         }
     }
 

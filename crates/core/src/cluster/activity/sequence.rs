@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::operation::{LocalRefusal, Operation, OperationError, Success, WaitingFor};
 use crate::cluster::{Audit, ClusterState};
 use crate::ids::{MemberName, WallTime};
@@ -16,8 +16,8 @@ pub type StepResult = Result<Option<Success>, OperationError>;
 pub struct Sequence {
     /// One more than the id of the previous sequence.
     pub id: u64,
-    pub kind: Kind,
-    pub steps: Vec<Step>,
+    pub kind: SequenceKind,
+    pub steps: Vec<SequenceStep>,
     /// When the sequence began, or when one of its steps last began or ended.
     #[serde(default)]
     pub progressed_at: WallTime,
@@ -29,21 +29,21 @@ pub struct Sequence {
 levels!(struct Sequence { kind, steps, audit });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
+pub struct SequenceStep {
     pub member: MemberName,
-    pub task: Task,
+    pub task: SequenceTask,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<Start>,
+    pub start: Option<StepStart>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<StepResult>,
 }
 
-levels!(struct Step { task, result });
+levels!(struct SequenceStep { task, result });
 
 /// What a member records before it acts, so that its next agent can tell whether the action has taken effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Start {
+pub struct StepStart {
     pub at: WallTime,
     /// The start time of the agent that may act.
     pub agent: WallTime,
@@ -55,22 +55,23 @@ pub struct Start {
     pub switchover: Option<(MemberName, MemberName)>,
 }
 
-impl Step {
-    pub fn new(member: &MemberName, task: Task) -> Self {
+impl SequenceStep {
+    pub fn new(member: &MemberName, task: SequenceTask) -> Self {
         Self { member: member.clone(), task, start: None, result: None }
     }
 }
 
 impl Sequence {
     /// The sequence that follows `previous`.
-    pub fn after(previous: Option<&Self>, kind: Kind, steps: Vec<Step>) -> Self {
+    pub fn after(previous: Option<&Self>, kind: SequenceKind, steps: Vec<SequenceStep>) -> Self {
         let id = previous.map_or(0, |sequence| sequence.id).wrapping_add(1);
         Self { id, kind, steps, progressed_at: WallTime::default(), audit: None }
     }
 
     /// The index of the step whose failure has ended the sequence.
     pub fn stopped_at(&self) -> Option<usize> {
-        let stops = |step: &Step| matches!(&step.result, Some(Err(why)) if self.kind.stops_at(why));
+        let stops =
+            |step: &SequenceStep| matches!(&step.result, Some(Err(why)) if self.kind.stops_at(why));
         self.steps.iter().position(stops)
     }
 
@@ -104,25 +105,29 @@ impl ClusterState {
     pub fn awaited_leader(&self) -> Option<&MemberName> {
         let sequence = self.running_sequence()?;
         let step = sequence.steps.get(sequence.position()?)?;
-        (step.task == Task::TakeOver).then_some(&step.member)
+        (step.task == SequenceTask::TakeOver).then_some(&step.member)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum SequenceKind {
     Restart,
     ScheduledRestart,
     RollingRestart,
     AgentRestart,
 }
 
-levels!(enum Kind {
+levels!(enum SequenceKind {
     V0_4_0: [Restart, ScheduledRestart, RollingRestart, AgentRestart],
 });
 
-impl Kind {
-    pub fn request(self) -> Request {
-        if self == Self::AgentRestart { Request::AgentRestart } else { Request::Restart }
+impl SequenceKind {
+    pub fn request(self) -> ActivityRequest {
+        if self == Self::AgentRestart {
+            ActivityRequest::AgentRestart
+        } else {
+            ActivityRequest::Restart
+        }
     }
 
     /// Whether this failure of a step ends the sequence. It usually does, because the cause may be common to all members.
@@ -140,7 +145,7 @@ impl Kind {
 
 /// What the member of a step must achieve.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Task {
+pub enum SequenceTask {
     /// If it leads, it switches over to the best candidate, and becomes a standby that streams.
     HandOver,
     /// If it does not lead, the leader switches over to it.
@@ -159,11 +164,11 @@ pub enum Task {
     RestartAgent { was_ready: bool },
 }
 
-levels!(enum Task {
+levels!(enum SequenceTask {
     V0_4_0: [HandOver, TakeOver, CatchUp, Replay, RestartPostgres, RestartAgent],
 });
 
-impl Task {
+impl SequenceTask {
     pub fn is_restart(&self) -> bool {
         matches!(self, Self::RestartPostgres { .. } | Self::RestartAgent { .. })
     }

@@ -7,11 +7,11 @@
     reason = "a new request needs an answer from each activity"
 )]
 
-use super::{Activity, Request};
+use super::{Activity, ActivityRequest};
 use crate::level::{V0_4_0, V0_5_0};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Ruling {
     Allow,
     /// The request takes the place of the activity.
     Replace,
@@ -41,8 +41,10 @@ pub enum Conflict {
 
 impl Activity {
     #[allow(clippy::too_many_lines, reason = "a table")]
-    pub fn answer(&self, request: Request) -> Answer {
-        use {Answer::*, Conflict::*, Request::*};
+    pub fn answer(&self, request: ActivityRequest) -> Ruling {
+        use ActivityRequest::*;
+        use Conflict::*;
+        use Ruling::*;
         let refuse = |why| Refuse { why, since: V0_4_0 };
         let refuse_from_0_5 = |why| Refuse { why, since: V0_5_0 };
         match self {

@@ -28,7 +28,7 @@ pub struct Backups {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub foreign_timeline: Option<Timeline>,
     /// Generated once, and never replaced.
-    pub key: Option<Key>,
+    pub key: Option<EncryptionKey>,
     pub key_exported: bool,
     /// The number of tasks that have begun.
     pub begun: u64,
@@ -51,7 +51,7 @@ impl Backups {
     }
 
     /// The results of tasks of the same kind as `task`, newest first.
-    pub fn results_of(&self, task: &Task) -> impl Iterator<Item = &Ended> + use<'_> {
+    pub fn results_of(&self, task: &StoreTask) -> impl Iterator<Item = &Ended> + use<'_> {
         let kind = std::mem::discriminant(task);
         self.results
             .iter()
@@ -59,7 +59,7 @@ impl Backups {
             .filter(move |ended| std::mem::discriminant(&ended.run.task) == kind)
     }
 
-    pub fn last_success(&self, task: &Task) -> Option<&Ended> {
+    pub fn last_success(&self, task: &StoreTask) -> Option<&Ended> {
         self.results_of(task).find(|ended| ended.result.is_ok())
     }
 }
@@ -96,16 +96,16 @@ pub struct Archive {
 
 /// The passphrase of the store.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Key(pub String);
+pub struct EncryptionKey(pub String);
 
-impl std::fmt::Debug for Key {
+impl std::fmt::Debug for EncryptionKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Key(hidden)")
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Task {
+pub enum StoreTask {
     Backup {
         full: bool,
     },
@@ -117,12 +117,12 @@ pub enum Task {
     Discard,
 }
 
-levels!(enum Task {
+levels!(enum StoreTask {
     V0_2_0: [Backup, Verify, Expire, Drill, Restore(plan), Discard],
 });
 
 /// Stands for full and incremental backups where only the kind of a task matters.
-pub const BACKUP: Task = Task::Backup { full: true };
+pub const BACKUP: StoreTask = StoreTask::Backup { full: true };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
@@ -158,7 +158,7 @@ levels!(struct RestorePlan { target });
 pub struct Run {
     /// One more than the number of tasks that had begun.
     pub id: u64,
-    pub task: Task,
+    pub task: StoreTask,
     pub runner: MemberName,
     pub epoch: Epoch,
     pub at: WallTime,
@@ -228,7 +228,7 @@ pub struct Restoring {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupCommand {
     /// Has no effect if there is a key.
-    SetKey(Key),
+    SetKey(EncryptionKey),
     KeyExported,
     /// The leader has prepared a new destination, and archives from the segment that begins at `from`.
     Open {
@@ -264,7 +264,7 @@ pub enum BackupCommand {
         epoch: Epoch,
         seen: Position,
         next: Position,
-        how: Progress,
+        how: ArchiveProgress,
         /// See [`Backups::archive_in`].
         #[serde(default, skip_serializing_if = "Option::is_none")]
         store: Option<String>,
@@ -323,7 +323,7 @@ levels!(enum BackupCommand {
 });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Progress {
+pub enum ArchiveProgress {
     ByLeader,
     /// The leader lacks the segment at `next`, or a standby has archived the one before it.
     LeaderLacks,
@@ -331,7 +331,7 @@ pub enum Progress {
     Skipped,
 }
 
-levels!(enum Progress {
+levels!(enum ArchiveProgress {
     V0_2_0: [ByLeader, LeaderLacks, Skipped],
 });
 
@@ -340,7 +340,7 @@ pub enum BackupConflict {
     NoArchive,
     /// Another command has changed the archive or begun a task first.
     Outdated,
-    Busy(Box<Task>),
+    Busy(Box<StoreTask>),
     NotRunning,
     /// The leader's PostgreSQL is not proven to be stopped.
     LeaseHeld,
@@ -370,7 +370,7 @@ pub enum BackupProblem {
     OtherDestination(MemberName),
     Gap(Lsn),
     Failed {
-        task: Task,
+        task: StoreTask,
         cause: Diagnostic,
     },
     Overdue {

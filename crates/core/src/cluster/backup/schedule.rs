@@ -1,6 +1,6 @@
 //! Which task is due, and which member runs it.
 
-use super::{Archive, BACKUP, Backups, Task};
+use super::{Archive, BACKUP, Backups, StoreTask};
 use crate::cluster::ClusterState;
 use crate::ids::{MemberName, WallTime};
 
@@ -20,7 +20,7 @@ pub struct Slots {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Due {
-    pub task: Task,
+    pub task: StoreTask,
     pub slot: Option<WallTime>,
     pub attempt: u32,
 }
@@ -39,7 +39,7 @@ pub fn next<'a>(
         stores.filter_map(|(archive, slots)| Some((archive, due(backups, archive, slots, now)?)));
     all.min_by_key(|(archive, due)| {
         let last = backups.results_in(&archive.destination, &due.task).next();
-        (due.task == Task::Drill, last.map(|ended| ended.run.id))
+        (due.task == StoreTask::Drill, last.map(|ended| ended.run.id))
     })
 }
 
@@ -56,7 +56,7 @@ fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Opt
     if is_open(slot) {
         let full_has_failed = failed_run.is_some_and(|run| run.task == BACKUP && run.attempt > 0);
         let full = is_open(slots.full) || archive.needs_backup || full_has_failed;
-        return Some(Due { task: Task::Backup { full }, slot, attempt: 1 });
+        return Some(Due { task: StoreTask::Backup { full }, slot, attempt: 1 });
     }
 
     // The last backup has failed, and has attempts left.
@@ -77,14 +77,14 @@ fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Opt
     }
 
     if slots.drill > Some(archive.drill_slot) {
-        return Some(Due { task: Task::Drill, slot: slots.drill, attempt: 1 });
+        return Some(Due { task: StoreTask::Drill, slot: slots.drill, attempt: 1 });
     }
     None
 }
 
 /// A standby that streams, is not delayed, and can use the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Standby {
+pub struct RunnerCandidate {
     pub is_synchronous: bool,
     pub lag_bytes: u64,
     pub name: MemberName,
@@ -94,7 +94,7 @@ pub struct Standby {
 /// needs no other member. A standby that is not fit to lead could store damaged pages, or fail a drill.
 pub fn runner(
     state: &ClusterState,
-    mut standbys: Vec<Standby>,
+    mut standbys: Vec<RunnerCandidate>,
     leader: &MemberName,
     attempt: u32,
 ) -> MemberName {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::wal::WalPath;
-use super::{Archive, Backups, Done, Ended, Run, Task};
+use super::{Archive, Backups, Done, Ended, Run, StoreTask};
 use crate::cluster::ClusterState;
 use crate::ids::{Lsn, Position, Timeline};
 use crate::level::V0_5_0;
@@ -60,7 +60,7 @@ impl Backups {
     pub fn results_in<'a>(
         &'a self,
         destination: &'a str,
-        task: &Task,
+        task: &StoreTask,
     ) -> impl Iterator<Item = &'a Ended> + use<'a> {
         self.results_of(task).filter(move |ended| ended.run.uses(destination))
     }

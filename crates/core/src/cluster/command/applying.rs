@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{AdmitMember, Apply, BeginSequence, Rejection};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::activity::applying::{Applying, Changes, Stage};
 use crate::cluster::activity::sequence::Sequence;
 use crate::cluster::apply::Entry;
@@ -28,8 +28,8 @@ pub struct BeginApply {
 impl Apply for BeginApply {
     const LEVEL: u32 = V0_4_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Apply)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Apply)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

@@ -4,10 +4,10 @@ mod restore;
 mod stores;
 
 use super::{Apply, Rejection};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::backup::{
-    Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Run, Task,
+    Archive, BACKUP, BackupCommand, BackupConflict, Done, Ended, Run, StoreTask,
 };
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
@@ -21,9 +21,9 @@ const ENDED_BY_RESTORE: &str = "a restore has begun";
 impl Apply for BackupCommand {
     const LEVEL: u32 = V0_2_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         let Self::Begin(run) = self else { return None };
-        Some(Request::for_task(&run.task))
+        Some(ActivityRequest::for_task(&run.task))
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -117,7 +117,7 @@ fn running(state: &ClusterState, id: u64) -> Result<&Run, Rejection> {
 }
 
 fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejection> {
-    let is_restore = matches!(run.task, Task::Restore(_));
+    let is_restore = matches!(run.task, StoreTask::Restore(_));
     archive(state, run.store.as_deref())?;
     if Some(run.id) != state.backups.begun.checked_add(1) || run.epoch != state.epoch() {
         return Err(Rejection::Backup(BackupConflict::Outdated));
@@ -133,7 +133,7 @@ fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejecti
     let slot = run.slot.unwrap_or_default();
     for archive in state.backups.archives_mut() {
         // A scheduled time causes one drill, also with two stores.
-        if run.task == Task::Drill {
+        if run.task == StoreTask::Drill {
             archive.drill_slot = archive.drill_slot.max(slot);
         } else if run.uses(&archive.destination) {
             archive.backup_slot = archive.backup_slot.max(slot);

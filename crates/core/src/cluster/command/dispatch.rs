@@ -2,7 +2,7 @@
 
 use super::{Command, Rejection};
 use crate::cluster::ClusterState;
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::Entry;
 use crate::ids::WallTime;
 use crate::level::{V0_1_0, Versioned};
@@ -15,7 +15,7 @@ pub(super) trait Apply {
     const KIND: ProposalKind = ProposalKind::Other;
 
     /// What the activities must permit. A step of something that has begun needs no permission.
-    fn request(&self, _state: &ClusterState) -> Option<Request> {
+    fn request(&self, _state: &ClusterState) -> Option<ActivityRequest> {
         None
     }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, ProposalKind, Rejection};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
 use crate::cluster::election::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::cluster::election::{Count, before_promotion_by_hand, count, written_outside};
@@ -98,8 +98,8 @@ impl Apply for CastBallot {
     const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Ballot;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Lease)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Lease)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -185,8 +185,8 @@ impl Apply for CloseElection {
     const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::CloseElection;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Lease)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Lease)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -341,8 +341,8 @@ pub struct Failover {
 impl Apply for Failover {
     const LEVEL: u32 = V0_1_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Failover)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Failover)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

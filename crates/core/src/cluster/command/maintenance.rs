@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail, LeaseState};
 use crate::ids::{MemberName, WallTime};
@@ -23,8 +23,8 @@ pub struct SetPause {
 impl Apply for SetPause {
     const LEVEL: u32 = V0_1_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(if self.paused { Request::Pause } else { Request::Resume })
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(if self.paused { ActivityRequest::Pause } else { ActivityRequest::Resume })
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -64,8 +64,8 @@ pub struct SetFence {
 impl Apply for SetFence {
     const LEVEL: u32 = V0_1_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Fence)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Fence)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

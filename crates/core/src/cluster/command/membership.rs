@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::apply::Entry;
-use crate::cluster::{ClusterState, EventDetail, Member, Settings};
+use crate::cluster::{ClusterState, EventDetail, MemberRecord, Settings};
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
 use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
 
@@ -81,7 +81,7 @@ impl Apply for Overrule {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpsertMember {
     pub name: MemberName,
-    pub member: Member,
+    pub member: MemberRecord,
     pub at: WallTime,
 }
 
@@ -133,7 +133,7 @@ impl Apply for UpsertMember {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpsertWitness {
     pub name: MemberName,
-    pub member: Member,
+    pub member: MemberRecord,
     pub at: WallTime,
 }
 
@@ -166,7 +166,11 @@ impl Apply for UpsertWitness {
     }
 }
 
-fn check_record(state: &ClusterState, name: &MemberName, member: &Member) -> Result<(), Rejection> {
+fn check_record(
+    state: &ClusterState,
+    name: &MemberName,
+    member: &MemberRecord,
+) -> Result<(), Rejection> {
     let required = state.feature_level;
     if state.tombstones.contains(&member.node_id) || state.membership.removed.contains(name) {
         Err(Rejection::Retired(member.node_id))

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::activity::sequence::Kind;
+use crate::cluster::activity::sequence::SequenceKind;
 use crate::cluster::backup::BackupConflict;
 use crate::cluster::history::event::Quorum;
 use crate::cluster::history::format1::Format1Text;
@@ -39,7 +39,7 @@ pub enum Rejection {
     /// A `howdah apply` is in progress.
     Applying,
     Leaving(MemberName),
-    SequenceRunning(Kind),
+    SequenceRunning(SequenceKind),
     /// The proposer saw another sequence, or another step of it.
     SequenceChanged,
     TokenThere(String),

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
     use crate::cluster::command::{ChangeSettings, Command, GrantBootstrap, Outcome};
     use crate::cluster::standby_cluster::StandbyCluster;
-    use crate::cluster::{Member, Settings};
+    use crate::cluster::{MemberRecord, Settings};
 
     fn grant_to_n1(attempt: u64) -> Command {
         let (member, incarnation) = ("n1".into(), Incarnation(1));
@@ -168,7 +168,9 @@ mod tests {
     fn requested() -> ClusterState {
         let mut state = ClusterState::default();
         state.settings.standby_cluster = Some(StandbyCluster::default());
-        state.members.insert("n1".into(), Member { feature_level: V0_4_0, ..Member::default() });
+        state
+            .members
+            .insert("n1".into(), MemberRecord { feature_level: V0_4_0, ..MemberRecord::default() });
         for command in [grant_to_n1(1), request(1)] {
             assert_eq!(state.apply(1, command), Outcome::Applied);
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
-use crate::cluster::activity::Request;
-use crate::cluster::activity::schedule::Plan;
+use crate::cluster::activity::ActivityRequest;
+use crate::cluster::activity::schedule::ScheduledPlan;
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
@@ -22,8 +22,8 @@ pub struct BeginRemoval {
 impl Apply for BeginRemoval {
     const LEVEL: u32 = V0_3_0;
 
-    fn request(&self, state: &ClusterState) -> Option<Request> {
-        Some(Request::for_removal(state, &self.member))
+    fn request(&self, state: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::for_removal(state, &self.member))
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -60,8 +60,8 @@ pub struct RemoveMember {
 impl Apply for RemoveMember {
     const LEVEL: u32 = V0_3_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Fence)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Fence)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -75,7 +75,7 @@ impl Apply for RemoveMember {
         state.membership.leaving.remove(&member);
         state.membership.removed.insert(member.clone());
         state.fenced.remove(&member);
-        let to_member = Plan::Switchover { candidate: Some(member.clone()) };
+        let to_member = ScheduledPlan::Switchover { candidate: Some(member.clone()) };
         state
             .schedule
             .retain(|scheduled| scheduled.member != member && scheduled.plan != to_member);

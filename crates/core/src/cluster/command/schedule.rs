@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::ClusterState;
-use crate::cluster::activity::schedule::{Plan, Scheduled};
+use crate::cluster::activity::schedule::{Scheduled, ScheduledPlan};
 use crate::cluster::apply::Entry;
 use crate::ids::{MemberName, WallTime};
 use crate::level::{V0_2_0, Versioned};
@@ -19,8 +19,8 @@ impl Apply for Schedule {
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self(new) = self;
         let candidate = match &new.plan {
-            Plan::Switchover { candidate } => candidate.as_ref(),
-            Plan::Restart { .. } => None,
+            ScheduledPlan::Switchover { candidate } => candidate.as_ref(),
+            ScheduledPlan::Restart { .. } => None,
         };
         let is_unknown = |name: &&MemberName| !state.members.contains_key(name);
         if let Some(unknown) = candidate.into_iter().chain([&new.member]).find(is_unknown) {
@@ -71,11 +71,11 @@ mod tests {
     #[test]
     fn an_operation_is_scheduled_once_and_removed_once() {
         let members =
-            ["n1", "n2"].map(|name| (name.into(), crate::cluster::Member::default())).into();
+            ["n1", "n2"].map(|name| (name.into(), crate::cluster::MemberRecord::default())).into();
         let mut state = ClusterState { members, ..ClusterState::default() };
         let (role, version_below) = Default::default();
-        let restart = Plan::Restart { role, pending: false, version_below, timeout_ms: 0 };
-        let to = |name: &str| Plan::Switchover { candidate: Some(name.into()) };
+        let restart = ScheduledPlan::Restart { role, pending: false, version_below, timeout_ms: 0 };
+        let to = |name: &str| ScheduledPlan::Switchover { candidate: Some(name.into()) };
         let entry = |member: &str, plan| Scheduled { at: WallTime(7), member: member.into(), plan };
         for (new, expected) in [
             (entry("n1", to("n3")), Err(Rejection::UnknownMember("n3".into()))),

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, BeginAudit, Command, EndAudit, Rejection, RequestSwitchover};
-use crate::cluster::activity::Request;
-use crate::cluster::activity::sequence::{Sequence, Start, Step, StepResult};
+use crate::cluster::activity::ActivityRequest;
+use crate::cluster::activity::sequence::{Sequence, SequenceStep, StepResult, StepStart};
 use crate::cluster::apply::Entry;
 use crate::cluster::{Audit, AuditEnd, ClusterState, OperationError};
 use crate::ids::{Epoch, WallTime};
@@ -20,7 +20,7 @@ pub struct BeginSequence(pub Box<Sequence>);
 impl Apply for BeginSequence {
     const LEVEL: u32 = V0_4_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(self.0.kind.request())
     }
 
@@ -29,7 +29,8 @@ impl Apply for BeginSequence {
         if let Some(step) = steps.iter().find(|step| state.any_member(&step.member).is_none()) {
             return Err(Rejection::UnknownMember(step.member.clone()));
         }
-        let steps = steps.into_iter().map(|step| Step::new(&step.member, step.task)).collect();
+        let steps =
+            steps.into_iter().map(|step| SequenceStep::new(&step.member, step.task)).collect();
         let sequence = Sequence::after(state.sequence.as_ref(), kind, steps);
         if sequence.id != id {
             return Err(Rejection::SequenceChanged);
@@ -53,7 +54,7 @@ impl Apply for BeginSequence {
 pub struct BeginStep {
     pub id: u64,
     pub index: usize,
-    pub start: Start,
+    pub start: StepStart,
 }
 
 impl Apply for BeginStep {
@@ -159,7 +160,7 @@ fn current_step(
     state: &mut ClusterState,
     id: u64,
     index: Option<usize>,
-) -> Result<(usize, &mut Step), Rejection> {
+) -> Result<(usize, &mut SequenceStep), Rejection> {
     let sequence = state.sequence.as_mut().filter(|sequence| sequence.id == id);
     let found = sequence.and_then(|sequence| {
         let position = sequence.position().filter(|now| index.is_none_or(|seen| seen == *now))?;

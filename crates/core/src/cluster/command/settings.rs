@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::Entry;
 use crate::cluster::settings_history::SettingsVersion;
 use crate::cluster::sync::choose::Mode;
@@ -30,8 +30,8 @@ pub struct ChangeSettings {
 impl Apply for ChangeSettings {
     const LEVEL: u32 = V0_2_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Settings)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Settings)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -89,7 +89,7 @@ mod tests {
     use crate::cluster::election::protection::Protection;
     use crate::cluster::settings::PermanentSlot;
     use crate::cluster::settings_history::VERSIONS_KEPT;
-    use crate::cluster::{LeaderRecord, Member, OpenReason};
+    use crate::cluster::{LeaderRecord, MemberRecord, OpenReason};
     use crate::ids::Epoch;
 
     fn change(state: &mut ClusterState, seen: u64, settings: Settings) -> Outcome {
@@ -117,7 +117,9 @@ mod tests {
             by: "n1".into(),
             at: WallTime(0),
         };
-        state.members.insert("n1".into(), Member { feature_level: V0_6_0, ..Member::default() });
+        state
+            .members
+            .insert("n1".into(), MemberRecord { feature_level: V0_6_0, ..MemberRecord::default() });
         assert_eq!(state.apply(1, Command::from(open)), Outcome::Applied);
         assert_eq!(change(&mut state, 1, Settings::default()), Outcome::Applied);
         assert_eq!(state.protection(), Protection::LeaderOnly);

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::election::eligible_by_state;
 use super::{Apply, ProposalKind, Rejection};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::{Entry, change_of, grant, held_record, mark_complete};
 use crate::cluster::election::eligibility::not_synchronous;
 use crate::cluster::election::judge;
@@ -27,8 +27,8 @@ impl Apply for RequestSwitchover {
     const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Switchover;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Switchover)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Switchover)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -110,8 +110,8 @@ pub struct TransferLease {
 impl Apply for TransferLease {
     const LEVEL: u32 = V0_1_0;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Lease)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Lease)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -192,8 +192,8 @@ impl Apply for Reclaim {
     const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Reclaim;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
-        Some(Request::Lease)
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
+        Some(ActivityRequest::Lease)
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Rejection;
 use super::dispatch::{Apply, ProposalKind};
-use crate::cluster::activity::Request;
+use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::{Entry, change_of, grant, held_record};
 use crate::cluster::backup::{BackupConflict, Backups};
 use crate::cluster::history::event::ChangeReason;
@@ -69,11 +69,11 @@ impl Apply for AdvanceUpgrade {
     const LEVEL: u32 = V0_4_0;
     const KIND: ProposalKind = ProposalKind::Upgrade;
 
-    fn request(&self, _: &ClusterState) -> Option<Request> {
+    fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         match self.change {
-            UpgradeChange::Request { .. } => Some(Request::Upgrade),
-            UpgradeChange::Undo => Some(Request::Undo),
-            UpgradeChange::Finish => Some(Request::FinishUpgrade),
+            UpgradeChange::Request { .. } => Some(ActivityRequest::Upgrade),
+            UpgradeChange::Undo => Some(ActivityRequest::Undo),
+            UpgradeChange::Finish => Some(ActivityRequest::FinishUpgrade),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::format1::Format1Text;
 use super::incident::Incident;
 use super::journal::{Drill, OutageCause};
-use crate::cluster::backup::{Done, Task};
+use crate::cluster::backup::{Done, StoreTask};
 use crate::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
 use crate::cluster::{AuditEnd, Ineligible, LogPosition, OpenReason, Operation, TokenRole};
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Position, Timeline, WallTime};
@@ -156,9 +156,9 @@ pub enum EventDetail {
     ElectedWithoutQuorum {
         missing: Vec<MemberName>,
     },
-    BackupTaskBegun(Task),
+    BackupTaskBegun(StoreTask),
     BackupTaskEnded {
-        task: Task,
+        task: StoreTask,
         result: Result<Done, Diagnostic>,
     },
     ArchiveGap {

@@ -4,12 +4,12 @@ mod error;
 
 use serde::{Deserialize, Serialize};
 
-use super::activity::sequence::Kind;
+use super::activity::sequence::SequenceKind;
 use super::history::format1::Format1Text;
 use super::history::journal::DrillKind;
 use crate::cluster::Rejection;
-use crate::cluster::activity::Request;
-use crate::cluster::backup::Task;
+use crate::cluster::activity::ActivityRequest;
+use crate::cluster::backup::StoreTask;
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::level::levels;
 use crate::text::{Diagnostic, clip};
@@ -58,7 +58,7 @@ pub enum Operation {
     },
     ReplacePasswords,
     EditConfig,
-    BackupTask(Task),
+    BackupTask(StoreTask),
     CancelRestore,
     ExportBackupKey,
     Schedule {
@@ -79,7 +79,7 @@ pub enum Operation {
     },
     Provision,
     Drill(DrillKind),
-    BeginProcedure(Kind),
+    BeginProcedure(SequenceKind),
     CancelProcedure,
     Apply,
     /// To this major version of PostgreSQL.
@@ -113,13 +113,13 @@ levels!(enum Operation {
 
 impl Operation {
     /// What the activities must permit. An operation with a list of preconditions has the answer in that list.
-    pub fn needs(&self) -> Option<Request> {
+    pub fn needs(&self) -> Option<ActivityRequest> {
         match self {
-            Self::Pause => Some(Request::Pause),
-            Self::ReplacePasswords | Self::Provision => Some(Request::Provision),
-            Self::BackupTask(task) => Some(Request::for_task(task)),
+            Self::Pause => Some(ActivityRequest::Pause),
+            Self::ReplacePasswords | Self::Provision => Some(ActivityRequest::Provision),
+            Self::BackupTask(task) => Some(ActivityRequest::for_task(task)),
             Self::BeginProcedure(kind) => Some(kind.request()),
-            Self::Drill(_) => Some(Request::Drill),
+            Self::Drill(_) => Some(ActivityRequest::Drill),
             _ => None,
         }
     }
@@ -225,7 +225,7 @@ pub enum Success {
     DrillPassed {
         outage_ms: u64,
     },
-    ProcedureCancelled(Kind),
+    ProcedureCancelled(SequenceKind),
     SessionEnded,
     StatementCanceled,
     Applied,

@@ -5,7 +5,7 @@ use crate::cluster::command::{
 use crate::cluster::lineage::TimelineRecord;
 use crate::cluster::sync::ElectionQuorum;
 use crate::cluster::{
-    Ballot, Bootstrap, Ineligible, LeaderRecord, Member, OpenReason, SyncRecord, SyncState,
+    Ballot, Bootstrap, Ineligible, LeaderRecord, MemberRecord, OpenReason, SyncRecord, SyncState,
 };
 use crate::ids::{HistoryEntry, Lsn};
 
@@ -13,8 +13,8 @@ fn standby(name: &str) -> Standby {
     Standby { member: name.into(), data_id: DataId(7) }
 }
 
-fn member(node: u64) -> Member {
-    Member { node_id: NodeId(node), feature_level: V0_3_0, ..Member::default() }
+fn member(node: u64) -> MemberRecord {
+    MemberRecord { node_id: NodeId(node), feature_level: V0_3_0, ..MemberRecord::default() }
 }
 
 /// n1 leads, and commits wait for n2.
@@ -33,10 +33,14 @@ fn cluster() -> ClusterState {
     }
 }
 
-fn plan(survivor: &str, lost: &[&str]) -> Plan {
+fn plan(survivor: &str, lost: &[&str]) -> RecoveryPlan {
     let survivors =
         vec![Survivor { name: survivor.into(), data_id: Some(DataId(7)), has_log: true }];
-    Plan { survivors, lost: lost.iter().map(|name| (*name).into()).collect(), ..Plan::default() }
+    RecoveryPlan {
+        survivors,
+        lost: lost.iter().map(|name| (*name).into()).collect(),
+        ..RecoveryPlan::default()
+    }
 }
 
 fn group(id: u64, now: u64) -> NewGroup {
@@ -128,7 +132,7 @@ fn with_ballots(mut old: ClusterState, ballots: [Ballot; 2]) -> ClusterState {
     let (mut state, at) = (old.recovered(&both, &group(2, 5)), WallTime(0));
     for (node, name) in [(4, "n2"), (5, "n3")] {
         let (node_id, feature_level) = (NodeId(node), old.feature_level);
-        let member = Member { node_id, feature_level, ..old.members[&name.into()].clone() };
+        let member = MemberRecord { node_id, feature_level, ..old.members[&name.into()].clone() };
         state.apply(10, UpsertMember { name: name.into(), member, at }.into());
     }
     let LeaderRecord { epoch, renewals, .. } = state.leader.clone().unwrap();
@@ -201,7 +205,7 @@ fn the_tag_nofailover_decides_only_among_equal_survivors() {
 
 #[test]
 fn the_next_timeline_is_above_those_in_the_archive() {
-    let plan = Plan { archived_timeline: Timeline(18), ..plan("n2", &["n1", "n3"]) };
+    let plan = RecoveryPlan { archived_timeline: Timeline(18), ..plan("n2", &["n1", "n3"]) };
     let state = cluster().recovered(&plan, &group(2, 5));
     assert_eq!(state.timelines.next_free(), Timeline(35));
     assert!(state.may_have_granted(Timeline(18)) && !state.may_have_granted(Timeline(35)));

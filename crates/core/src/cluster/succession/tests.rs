@@ -1,14 +1,19 @@
 use super::*;
 use crate::cluster::command::{Overrule, RemoveMember, UpsertMember};
-use crate::cluster::recovery::{NewGroup, Plan};
-use crate::cluster::{Bootstrap, LeaderRecord, Member};
+use crate::cluster::recovery::{NewGroup, RecoveryPlan};
+use crate::cluster::{Bootstrap, LeaderRecord, MemberRecord};
 use crate::level::V0_4_0;
 
 const LAST: LastEntry = (1, 1, 50);
 
-fn member(name: &str, node: u64) -> Member {
+fn member(name: &str, node: u64) -> MemberRecord {
     let control_address = format!("{name}:7432");
-    Member { node_id: NodeId(node), feature_level: V0_4_0, control_address, ..Member::default() }
+    MemberRecord {
+        node_id: NodeId(node),
+        feature_level: V0_4_0,
+        control_address,
+        ..MemberRecord::default()
+    }
 }
 
 fn second(second: u64) -> WallTime {
@@ -37,7 +42,7 @@ fn by(old: &ClusterState, name: &str, id: u64, at: u64) -> NewGroup {
 /// n3 was cut off at second 100, and recovered at second 200.
 fn recovered() -> ClusterState {
     let old = cluster(100);
-    old.recovered(&Plan::default(), &by(&old, "n3", 2, 200))
+    old.recovered(&RecoveryPlan::default(), &by(&old, "n3", 2, 200))
 }
 
 fn adopted() -> ClusterState {
@@ -78,7 +83,7 @@ fn a_group_that_has_outlived_its_recovery_stops_until_an_operator_has_chosen() {
     assert!(matches!(react(&new, "n3", &stopped), Some(Reaction::Report(_))));
 
     let old = cluster(201);
-    let plan = Plan { overrules: Some(new.cluster_id), ..Plan::default() };
+    let plan = RecoveryPlan { overrules: Some(new.cluster_id), ..RecoveryPlan::default() };
     let kept = old.recovered(&plan, &by(&old, "n1", 3, 300));
     let still_runs = ClusterState { last_renewal: Some(second(302)), ..new.clone() };
     assert!(joins(react(&still_runs, "n3", &greeting("n1", &kept))));
@@ -99,9 +104,9 @@ fn no_group_follows_a_machine_that_it_has_dismissed() {
     removed.bootstrap = Bootstrap::Pending;
     removed.apply(60, RemoveMember { member: name.clone(), at }.into());
     assert!(replaced.has_replaced(&name, NodeId(3)) && !removed.has_replaced(&name, NodeId(3)));
-    let twice = recovered().recovered(&Plan::default(), &by(&recovered(), "n3", 2, 210));
+    let twice = recovered().recovered(&RecoveryPlan::default(), &by(&recovered(), "n3", 2, 210));
     for old in [replaced, removed] {
-        let plan = Plan { overrules: Some(ClusterId(1)), ..Plan::default() };
+        let plan = RecoveryPlan { overrules: Some(ClusterId(1)), ..RecoveryPlan::default() };
         let chosen = recovered().recovered(&plan, &by(&recovered(), "n3", 2, 210));
         for (new, must_stop) in
             [(recovered(), false), (chosen, false), (twice.clone(), false), (adopted(), true)]
@@ -123,8 +128,8 @@ fn a_recovery_dismisses_neither_a_lost_member_nor_its_own_founder() {
         60,
         UpsertMember { name: "n3".into(), member: member("n3", 9), at: second(0) }.into(),
     );
-    let by_lost = old.recovered(&Plan::default(), &by(&old, "n2", 3, 300));
-    let by_survivor = first.recovered(&Plan::default(), &by(&first, "n3", 4, 300));
+    let by_lost = old.recovered(&RecoveryPlan::default(), &by(&old, "n2", 3, 300));
+    let by_survivor = first.recovered(&RecoveryPlan::default(), &by(&first, "n3", 4, 300));
     assert!(joins(react(&first, "n3", &greeting("n2", &by_lost))));
     assert!(joins(react(&first, "n1", &greeting("n3", &by_survivor))));
 }
@@ -153,7 +158,7 @@ fn a_new_cluster_in_the_place_of_a_member_stops_only_for_one_that_runs() {
 
 #[test]
 fn a_later_recovery_of_one_side_does_not_end_the_other() {
-    let twice = recovered().recovered(&Plan::default(), &by(&recovered(), "n3", 3, 900));
+    let twice = recovered().recovered(&RecoveryPlan::default(), &by(&recovered(), "n3", 3, 900));
     assert!(stops(react(&cluster(500), "n1", &greeting("n3", &twice))));
     assert!(joins(react(&cluster(150), "n1", &greeting("n3", &twice))));
 }
@@ -169,7 +174,8 @@ fn a_leader_in_maintenance_mode_stops_unless_the_operator_knew_of_it() {
     });
     assert!(stops(react(&paused, "n1", &greeting("n3", &recovered()))));
     assert!(joins(react(&paused, "n2", &greeting("n3", &recovered()))));
-    let (old, plan) = (cluster(100), Plan { holder_is_stopped: true, ..Plan::default() });
+    let (old, plan) =
+        (cluster(100), RecoveryPlan { holder_is_stopped: true, ..RecoveryPlan::default() });
     assert!(joins(react(
         &paused,
         "n1",
@@ -180,6 +186,6 @@ fn a_leader_in_maintenance_mode_stops_unless_the_operator_knew_of_it() {
 #[test]
 fn a_machine_that_has_missed_an_upgrade_cannot_stop_the_cluster() {
     let old = ClusterState { feature_level: 3, ..cluster(100) };
-    let stray = greeting("n3", &old.recovered(&Plan::default(), &by(&old, "n3", 2, 200)));
+    let stray = greeting("n3", &old.recovered(&RecoveryPlan::default(), &by(&old, "n3", 2, 200)));
     assert!(matches!(react(&cluster(201), "n1", &stray), Some(Reaction::Reject { .. })));
 }

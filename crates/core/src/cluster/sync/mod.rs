@@ -183,7 +183,7 @@ impl std::fmt::Display for CommitQuorum {
 
 /// One step of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum QuorumStep {
     /// Record this election quorum in the log.
     Record(ElectionQuorum),
     /// Set this commit quorum in PostgreSQL.
@@ -201,30 +201,34 @@ pub enum Step {
 /// First, the election quorum in the log is raised until it is sufficient for both the current and the wanted
 /// commit quorum. Then the setting of PostgreSQL is changed. Only when the new setting is proven may the log
 /// require fewer votes.
-pub fn next(recorded: &Recorded<'_>, configured: &Configured<'_>, wanted: &CommitQuorum) -> Step {
+pub fn next(
+    recorded: &Recorded<'_>,
+    configured: &Configured<'_>,
+    wanted: &CommitQuorum,
+) -> QuorumStep {
     let Recorded { elections: recorded, settled } = *recorded;
     let settled = settled || !safety_rules().no_pending_quorum_change;
     let goal = wanted.election_quorum();
     if configured.commits != wanted {
         let both = enough_for_both(recorded, configured.commits, wanted);
         if *recorded != both && safety_rules().log_first {
-            Step::Record(both)
+            QuorumStep::Record(both)
         } else if !configured.proven {
             // At most two commit quorums may be in use at the same time.
-            Step::ProveSetting
+            QuorumStep::ProveSetting
         } else if !settled {
-            Step::Record(both)
+            QuorumStep::Record(both)
         } else {
-            Step::SetCommitQuorum(wanted.clone())
+            QuorumStep::SetCommitQuorum(wanted.clone())
         }
     } else if !configured.proven {
-        Step::ProveSetting
+        QuorumStep::ProveSetting
     } else if *recorded == goal {
-        Step::Done
+        QuorumStep::Done
     } else if !configured.flushed && safety_rules().flushed_first {
-        Step::ProveFlushed
+        QuorumStep::ProveFlushed
     } else {
-        Step::Record(goal)
+        QuorumStep::Record(goal)
     }
 }
 

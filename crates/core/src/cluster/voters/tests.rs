@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::{Bootstrap, LeaderRecord, LeaseState, Member};
+use crate::cluster::{Bootstrap, LeaderRecord, LeaseState, MemberRecord};
 
 const LONG: Duration = SILENT_LIMIT;
 
@@ -24,7 +24,7 @@ impl Cluster {
         };
         let nodes: Vec<Node> = (1..=members).map(node).collect();
         for node in &nodes {
-            let member = Member { node_id: node.id, ..Member::default() };
+            let member = MemberRecord { node_id: node.id, ..MemberRecord::default() };
             state.members.insert(node.member.clone(), member);
             state.membership.voters.extend(node.votes.then(|| node.member.clone()));
         }
@@ -71,13 +71,13 @@ impl Cluster {
     fn settle(&mut self) -> Vec<u64> {
         for index in 0..20 {
             match next_step(&self.state, &self.nodes, self.raft_leader) {
-                Some(Step::SetVoters(voters)) => {
+                Some(VoterStep::SetVoters(voters)) => {
                     assert!(voters.contains(&self.raft_leader));
                     self.nodes.iter_mut().for_each(|node| node.votes = voters.contains(&node.id));
                 }
-                Some(Step::HandOver(node)) => self.raft_leader = node,
-                Some(Step::DropNode(id)) => self.nodes.retain(|node| node.id != id),
-                Some(Step::Propose(command)) => drop(self.state.apply(index, *command)),
+                Some(VoterStep::HandOver(node)) => self.raft_leader = node,
+                Some(VoterStep::DropNode(id)) => self.nodes.retain(|node| node.id != id),
+                Some(VoterStep::Propose(command)) => drop(self.state.apply(index, *command)),
                 None => {
                     return self
                         .nodes

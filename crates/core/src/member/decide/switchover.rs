@@ -28,7 +28,7 @@ pub(crate) enum Unprepared {
     ReplayStopped { candidate: MemberName, time: Duration },
 }
 
-enum Next {
+enum SwitchoverMove {
     Checkpoint,
     /// For the running checkpoint, or until this time for the candidate.
     Wait(Option<BootInstant>),
@@ -89,18 +89,20 @@ fn advance(
 ) -> Decision {
     let prepares = Reason::PreparesSwitchover(to.clone());
     let preparation = match next(view, to) {
-        Next::HandOver => {
+        SwitchoverMove::HandOver => {
             return Decision::act(
                 Action::SwitchOver { epoch: record.epoch, to: to.clone() },
                 reason,
             );
         }
-        Next::Refuse(_) if must_stop(view) => {
+        SwitchoverMove::Refuse(_) if must_stop(view) => {
             return Decision::act(Action::Stop, Reason::StopsPostgres);
         }
-        Next::Refuse(why) => return cancel(record.epoch, failure(Diagnostic(why.to_string()))),
-        Next::Checkpoint => Decision::act(Action::Checkpoint, prepares),
-        Next::Wait(wake_at) => Decision { wake_at, ..Decision::wait(prepares) },
+        SwitchoverMove::Refuse(why) => {
+            return cancel(record.epoch, failure(Diagnostic(why.to_string())));
+        }
+        SwitchoverMove::Checkpoint => Decision::act(Action::Checkpoint, prepares),
+        SwitchoverMove::Wait(wake_at) => Decision { wake_at, ..Decision::wait(prepares) },
     };
     // Clients still write, so a synchronous standby that fails must be replaced.
     let may_adjust = pg.admits_clients && view.authorised(record);
@@ -119,37 +121,37 @@ fn must_stop(view: &View<'_>) -> bool {
 }
 
 /// Checkpoints are repeated while they become clearly shorter, because clients wait for the last one, at the shutdown.
-fn next(view: &View<'_>, to: &MemberName) -> Next {
+fn next(view: &View<'_>, to: &MemberName) -> SwitchoverMove {
     let checkpoints = &view.local.checkpoints;
     if checkpoints.running.is_some() {
-        return Next::Wait(None);
+        return SwitchoverMove::Wait(None);
     }
-    let Some(last) = checkpoints.rounds.last() else { return Next::Checkpoint };
+    let Some(last) = checkpoints.rounds.last() else { return SwitchoverMove::Checkpoint };
     let Some(took) = last.took else { return await_replay(view, last, to) };
     let previous = checkpoints.rounds.iter().rev().nth(1).and_then(|round| round.took);
     let is_shorter = previous.is_none_or(|previous| took <= previous / 4 * 3);
     if is_shorter && took > SHORT_ROUND && !must_stop(view) {
-        return Next::Checkpoint;
+        return SwitchoverMove::Checkpoint;
     }
-    Next::HandOver
+    SwitchoverMove::HandOver
 }
 
 /// The candidate is awaited while it makes progress. A leader that must stop waits for a limited time, and then only needs a
 /// candidate that has received the WAL.
-fn await_replay(view: &View<'_>, round: &Round, to: &MemberName) -> Next {
+fn await_replay(view: &View<'_>, round: &Round, to: &MemberName) -> SwitchoverMove {
     let end = match &round.end {
         Ok(end) => *end,
-        Err(_) if must_stop(view) => return Next::HandOver,
-        Err(cause) => return Next::Refuse(Unprepared::CheckpointFailed(cause.clone())),
+        Err(_) if must_stop(view) => return SwitchoverMove::HandOver,
+        Err(cause) => return SwitchoverMove::Refuse(Unprepared::CheckpointFailed(cause.clone())),
     };
     let time = view.timings.target_catch_up;
     let limit = if must_stop(view) { round.checkpoint_ended } else { round.replayed.1 } + time;
     if view.now < limit {
-        Next::Wait(Some(limit))
+        SwitchoverMove::Wait(Some(limit))
     } else if must_stop(view) && view.recent_peer(to).is_some_and(|peer| peer.position.lsn >= end) {
-        Next::HandOver
+        SwitchoverMove::HandOver
     } else {
-        Next::Refuse(Unprepared::ReplayStopped { candidate: to.clone(), time })
+        SwitchoverMove::Refuse(Unprepared::ReplayStopped { candidate: to.clone(), time })
     }
 }
 

@@ -12,7 +12,7 @@ use crate::cluster::command::{Barrier, ChangeSync, Command};
 use crate::cluster::history::event::{AsyncReason, ReleaseReason};
 use crate::cluster::sync::choose::{Candidate, Mode, choose};
 use crate::cluster::sync::{
-    CommitQuorum, Configured, ElectionQuorum, Recorded, Standby, Step, next,
+    CommitQuorum, Configured, ElectionQuorum, QuorumStep, Recorded, Standby, next,
 };
 use crate::cluster::{LeaderRecord, SyncRecord, SyncState, Tags};
 use crate::ids::{BootInstant, DataId, Lsn, MemberName, WallTime};
@@ -192,11 +192,11 @@ fn next_step(
     };
     let recorded = Recorded { elections: &sync.elections, settled: settled(view) };
     match next(&recorded, &configured, &wanted) {
-        Step::Record(elections) => Some(record_quorum(view, record, elections)),
-        Step::SetCommitQuorum(wanted) => Some(set(view, record, wanted)),
-        Step::ProveSetting => Some(set(view, record, commits.clone())),
-        Step::ProveFlushed => Some(Decision::wait(Reason::AwaitsFlush(wanted))),
-        Step::Done => None,
+        QuorumStep::Record(elections) => Some(record_quorum(view, record, elections)),
+        QuorumStep::SetCommitQuorum(wanted) => Some(set(view, record, wanted)),
+        QuorumStep::ProveSetting => Some(set(view, record, commits.clone())),
+        QuorumStep::ProveFlushed => Some(Decision::wait(Reason::AwaitsFlush(wanted))),
+        QuorumStep::Done => None,
     }
 }
 

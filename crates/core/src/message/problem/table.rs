@@ -10,7 +10,7 @@ use super::{
     Definition, Description, SeverityRule, kind_of_ids, memory_options, more_databases, overrides,
     step_before_vacuum,
 };
-use crate::cluster::backup::{BackupProblem as Backup, Task};
+use crate::cluster::backup::{BackupProblem as Backup, StoreTask};
 use crate::message::{postgres_version, seconds as time};
 use crate::status::problem::{ArchiveObstacle, SlotProblem, VolumeState};
 use crate::status::{Problem, SettingDifferences};
@@ -822,16 +822,16 @@ problems! {
              `howdah backup run --full --member {name}`"
         }
         VerificationFailed = "verification_failed", Error,
-        Problem::Backup(Backup::Failed { task: Task::Verify, cause }) => {
+        Problem::Backup(Backup::Failed { task: StoreTask::Verify, cause }) => {
             "the last verification of the backups failed ({cause})",
             "check the store; if files are damaged, run `howdah backup run --full`; then run `howdah backup verify`"
         }
-        RestoreDrillFailed = "restore_drill_failed", Error, Problem::Backup(Backup::Failed { task: Task::Drill, cause }) => {
+        RestoreDrillFailed = "restore_drill_failed", Error, Problem::Backup(Backup::Failed { task: StoreTask::Drill, cause }) => {
             "the last restore drill failed ({cause})",
             "check the store, and that a member has space for a second copy of the data; if files are damaged, run \
              `howdah backup run --full`; then run `howdah backup drill`"
         }
-        ExpiryFailed = "expiry_failed", Warning, Problem::Backup(Backup::Failed { task: Task::Expire, cause }) => {
+        ExpiryFailed = "expiry_failed", Warning, Problem::Backup(Backup::Failed { task: StoreTask::Expire, cause }) => {
             "cannot remove expired backups, so the store keeps growing ({cause})",
             "check that the members may delete files in the store, and then run `howdah backup expire`"
         }

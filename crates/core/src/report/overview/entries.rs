@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Entry;
+use super::OverviewEntry;
 use crate::cluster::history::journal::{Outage, OutageCause};
 use crate::cluster::{
     Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, OpenReason, Operation,
@@ -14,7 +14,7 @@ use crate::text::plain;
 const MAX_ENTRIES: usize = 12;
 
 /// The entries of the page and of `howdah top`, newest first.
-pub(super) fn entries(state: &ClusterState) -> Vec<Entry> {
+pub(super) fn entries(state: &ClusterState) -> Vec<OverviewEntry> {
     let outages: Vec<&Outage> = state.journal.outages.iter().rev().take(MAX_ENTRIES).collect();
     let has_outage =
         |change: &&Change| outages.iter().any(|outage| outage.includes_start_of(change.epoch));
@@ -22,7 +22,7 @@ pub(super) fn entries(state: &ClusterState) -> Vec<Entry> {
     let grouped: BTreeSet<u64> =
         outages.iter().flat_map(|outage| &outage.steps).map(|event| event.index).collect();
     let single = state.events.iter().rev().filter(|event| !grouped.contains(&event.index));
-    let mut entries: Vec<Entry> =
+    let mut entries: Vec<OverviewEntry> =
         single.filter_map(|event| of_event(state, event)).take(MAX_ENTRIES).collect();
     entries.extend(outages.iter().map(|outage| of_outage(state, outage)));
     entries.extend(changes.map(|change| of_change(state, change)));
@@ -110,7 +110,7 @@ fn title(change: &Change) -> String {
     }
 }
 
-fn of_outage(state: &ClusterState, outage: &Outage) -> Entry {
+fn of_outage(state: &ClusterState, outage: &Outage) -> OverviewEntry {
     let change = state
         .changes
         .iter()
@@ -130,7 +130,7 @@ fn of_outage(state: &ClusterState, outage: &Outage) -> Entry {
         plain(&format!("{} accepts writes; {}", outage.to.leader, outage.loss)),
     ));
     steps.sort_by_key(|(at, _)| *at);
-    Entry {
+    OverviewEntry {
         id: change
             .map_or(format!("outage-{}", outage.index), |change| format!("epoch-{}", change.epoch)),
         at: outage.began,
@@ -142,7 +142,7 @@ fn of_outage(state: &ClusterState, outage: &Outage) -> Entry {
 }
 
 /// The entry for a change of leader that belongs to no recorded outage, because that has not ended or was not measured.
-fn of_change(state: &ClusterState, change: &Change) -> Entry {
+fn of_change(state: &ClusterState, change: &Change) -> OverviewEntry {
     use EventKind as K;
     let is_step = |event: &&Event| match event.detail.kind() {
         K::Released | K::Failover | K::ElectionOpened | K::Ballot => {
@@ -152,7 +152,7 @@ fn of_change(state: &ClusterState, change: &Change) -> Entry {
         K::Bootstrap => change.kind == ChangeKind::Bootstrap,
         _ => false,
     };
-    Entry {
+    OverviewEntry {
         id: format!("epoch-{}", change.epoch),
         at: change.at,
         text: plain(&title(change)),
@@ -163,7 +163,7 @@ fn of_change(state: &ClusterState, change: &Change) -> Entry {
 }
 
 /// `None` for events that are steps of other entries, or that only the protocol needs.
-fn of_event(state: &ClusterState, event: &Event) -> Option<Entry> {
+fn of_event(state: &ClusterState, event: &Event) -> Option<OverviewEntry> {
     use EventDetail as E;
     let member = &event.member;
     let user = |is_kind| requested_by(state, event.at, is_kind);
@@ -217,5 +217,5 @@ fn of_event(state: &ClusterState, event: &Event) -> Option<Entry> {
     };
     let id = format!("event-{}-{}", event.index, event.detail.kind());
     let text = text(state, &what, Some(event));
-    Some(Entry { id, at: event.at, text, by: plain(&by), ..Entry::default() })
+    Some(OverviewEntry { id, at: event.at, text, by: plain(&by), ..OverviewEntry::default() })
 }

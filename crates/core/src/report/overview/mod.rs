@@ -33,7 +33,7 @@ pub struct Overview {
     /// Backups and drills.
     pub safeguards: Vec<Fact>,
     /// Newest first.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<OverviewEntry>,
     pub paused: bool,
     pub has_backups: bool,
     /// The name of the user who has asked for it; empty if the API requires no credentials.
@@ -162,7 +162,7 @@ pub struct Fact {
 /// An event, or a change of leader or an outage with its steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Entry {
+pub struct OverviewEntry {
     /// It stays the same while the entry is shown.
     pub id: String,
     pub at: WallTime,

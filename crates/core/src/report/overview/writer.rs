@@ -1,7 +1,7 @@
 //! The texts of the overview.
 
 use super::{Advice, Fact, Leadership, MemberRow, OutageSpan, Overview, TermSpan, entries};
-use crate::cluster::backup::{BACKUP, Done, Task};
+use crate::cluster::backup::{BACKUP, Done, StoreTask};
 use crate::cluster::history::journal::DrillKind;
 use crate::cluster::{Change, ChangeKind, ClusterState};
 use crate::ids::{Epoch, WallTime};
@@ -157,7 +157,7 @@ impl ClusterView<'_> {
         let backups = &self.state.backups;
         let mut facts = Vec::new();
         let ago = |at: WallTime| format!("{} ago", duration(now.since(at)));
-        let last = |task: &Task| match backups.results_of(task).next() {
+        let last = |task: &StoreTask| match backups.results_of(task).next() {
             None => ("none yet".to_owned(), Level::Ok),
             Some(ended) => match &ended.result {
                 Err(why) => (format!("failed {}: {why}", ago(ended.at)), Level::Warning),
@@ -171,7 +171,7 @@ impl ClusterView<'_> {
         };
         if let Some(archive) = backups.foremost() {
             let backup = last(&BACKUP);
-            let drill = last(&Task::Drill);
+            let drill = last(&StoreTask::Drill);
             facts.push(fact("Last backup", backup.0, backup.1));
             facts.extend(backups.running.as_ref().map(|run| {
                 fact(

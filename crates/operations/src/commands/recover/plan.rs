@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_consensus::Survey;
 use howdah_core::cluster::operation::OperationError;
-use howdah_core::cluster::recovery::{Loss, Plan};
+use howdah_core::cluster::recovery::{Loss, RecoveryPlan};
 use howdah_core::text::list;
 use howdah_core::{ClusterState, MemberName, Position, WallTime, level};
 use howdah_node::clock;
@@ -19,18 +19,18 @@ pub(super) fn checked(
     survey: &Survey,
     members: &[Answering],
     request: &RecoverRequest,
-) -> Result<Plan, OperationError> {
+) -> Result<RecoveryPlan, OperationError> {
     let state = &survey.newest.state;
     if let Some(name) =
         request.lost.iter().find(|name| state.any_member(&name.as_str().into()).is_none())
     {
         return Err(OperationError::NoSuchMember { member: name.clone() });
     }
-    let mut plan = Plan {
+    let mut plan = RecoveryPlan {
         survivors: members.iter().map(|answering| answering.survivor.clone()).collect(),
         lost: request.lost.iter().map(|name| name.as_str().into()).collect(),
         holder_is_stopped: request.holder_is_stopped,
-        ..Plan::default()
+        ..RecoveryPlan::default()
     };
     if request.dry_run && plan.lost.is_empty() {
         plan.lost = plan.silent(state);
@@ -46,7 +46,7 @@ pub(super) fn checked(
 pub(super) fn describe(
     (survey, surveyed_at): (&Survey, WallTime),
     members: &[Answering],
-    (plan, archive): (&Plan, &FromArchive),
+    (plan, archive): (&RecoveryPlan, &FromArchive),
     request: &RecoverRequest,
 ) -> RecoverResponse {
     let state = &survey.newest.state;
@@ -138,7 +138,11 @@ fn of_later_commit((commit, contact): (WallTime, WallTime)) -> Option<String> {
 }
 
 /// The warning if commits will wait after the recovery. `state` is the state after it.
-fn of_strict_mode(state: &ClusterState, plan: &Plan, leader: &MemberName) -> Option<String> {
+fn of_strict_mode(
+    state: &ClusterState,
+    plan: &RecoveryPlan,
+    leader: &MemberName,
+) -> Option<String> {
     let survivors = plan
         .survivors
         .iter()
@@ -182,7 +186,7 @@ fn of_slots(state: &ClusterState, members: &[Answering], end: Position) -> Optio
     })
 }
 
-fn of_lost_members(state: &ClusterState, plan: &Plan) -> Vec<String> {
+fn of_lost_members(state: &ClusterState, plan: &RecoveryPlan) -> Vec<String> {
     let then = match state.feature_level >= level::V0_4_0 {
         true => "it then stops at the first contact, and you must choose one side",
         false => "they are discarded at the first contact",

@@ -14,9 +14,9 @@ use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::cluster::standby_cluster::StandbyRefusal;
 use howdah_core::cluster::upgrade::{UpgradeEvent, UpgradeFailure};
-use howdah_core::forecast::{Check, Found, Precondition, first_unmet};
+use howdah_core::forecast::{Check, CheckDetail, Precondition, first_unmet};
 use howdah_core::message::precise_duration;
-use howdah_core::progress::{Ending, Progress, Step};
+use howdah_core::progress::{Ending, Progress, ProgressStep};
 use howdah_core::status::ClusterView;
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, EventDetail, level, millis};
@@ -121,11 +121,11 @@ fn verdict(precondition: Precondition, found: Result<String, String>) -> Check {
         .clone()
         .err()
         .map(|why| OperationError::CannotUpgrade(Diagnostic(why.replace('\n', "; "))));
-    Check { precondition, unmet, found: Found::State(found.unwrap_or_else(|why| why)) }
+    Check { precondition, unmet, found: CheckDetail::State(found.unwrap_or_else(|why| why)) }
 }
 
 fn remark(run: &Run, text: String) {
-    run.step(Step::Upgrading(text));
+    run.step(ProgressStep::Upgrading(text));
 }
 
 impl Perform for Upgrade {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::upgrade::UpgradePlan;
 use howdah_core::forecast::{Check, Precondition, first_unmet};
 use howdah_core::message::{duration, precise_duration, size};
@@ -52,7 +52,7 @@ impl Examined {
     async fn run(&mut self, local: &Local, request: &UpgradeRequest) -> Option<()> {
         let state = local.node.state();
         let to = self.plan.to;
-        self.add(local.node.with_view(|view| view.health_checks(Request::Upgrade)))?;
+        self.add(local.node.with_view(|view| view.health_checks(ActivityRequest::Upgrade)))?;
         let leader = &state.held()?.holder;
         let survey: Survey = self.answered(
             Precondition::AllIsCarriedOver,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use howdah_backup::store;
-use howdah_core::cluster::activity::Request;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::upgrade::Upgraded;
@@ -48,7 +48,7 @@ impl Undo {
             });
             [view.has_majority(), way_back]
                 .into_iter()
-                .chain(state.admission_checks(Request::Undo, &[]))
+                .chain(state.admission_checks(ActivityRequest::Undo, &[]))
                 .chain(loss)
                 .collect()
         })
@@ -107,7 +107,7 @@ impl Finish {
         let way_back = verdict(Precondition::WayBack, found.ok_or_else(|| NOT_KEPT.to_owned()));
         [
             vec![view.has_majority(), way_back],
-            view.state.admission_checks(Request::FinishUpgrade, &[]),
+            view.state.admission_checks(ActivityRequest::FinishUpgrade, &[]),
         ]
         .concat()
     }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::cluster::recovery::{Loss, Plan};
+use howdah_core::cluster::recovery::{Loss, RecoveryPlan};
 use howdah_core::{BootInstant, ClusterState, Epoch, Lsn, MemberName, Timeline};
 
 use crate::sim::Sim;
@@ -73,7 +73,12 @@ impl Sim {
     }
 
     /// Called before a recovery. `before` is what had been acknowledged when the survivors were cut off.
-    pub(crate) fn keep_only_announced(&mut self, before: DurableCommits, loss: &Loss, plan: &Plan) {
+    pub(crate) fn keep_only_announced(
+        &mut self,
+        before: DurableCommits,
+        loss: &Loss,
+        plan: &RecoveryPlan,
+    ) {
         self.durable.ended.insert(self.state.epoch(), false);
         self.forget_commits();
         self.durable.last = before.last;

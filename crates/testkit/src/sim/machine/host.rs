@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_core::cluster::sync::{CommitQuorum, Standby};
-use howdah_core::member::health::{Check, CheckOrder, CheckResult, Excuse, Symptom};
+use howdah_core::member::health::{CheckOrder, CheckResult, ClientCheck, Excuse, Symptom};
 use howdah_core::member::host::{
-    Adopted, AdoptedServer, Answer, DiskEvidence, Event, PeerReport, Probe, ProbeResult, Request,
-    ServerStatus, TaskId, Upstream,
+    Adopted, AdoptedServer, Answer, DiskEvidence, HostEvent, HostRequest, PeerReport, Probe,
+    ProbeResult, ServerStatus, TaskId, Upstream,
 };
 use howdah_core::member::reason::Reason;
 use howdah_core::member::view::{ClusterData, DataView, Replay};
@@ -187,7 +187,7 @@ impl Guard {
 #[derive(Clone, Debug)]
 pub(crate) struct Running {
     pub task: TaskId,
-    pub request: Request,
+    pub request: HostRequest,
     pub began: BootInstant,
     pub due: BootInstant,
     pub timer: howdah_core::stall::StallTimer,
@@ -201,12 +201,12 @@ pub(crate) struct Agent {
     pub member: Member,
     pub requests: Vec<Running>,
     /// Events, and when the agent receives them.
-    pub inbox: Vec<(BootInstant, Event)>,
+    pub inbox: Vec<(BootInstant, HostEvent)>,
     pub peers: BTreeMap<MemberName, PeerReport>,
     pub next_probe: BootInstant,
     /// It makes a step at this time, if nothing happens before.
     pub wakes_at: BootInstant,
-    /// The value of `Machine::applied` at the last `Event::Applied`.
+    /// The value of `Machine::applied` at the last `HostEvent::Applied`.
     pub known: Option<usize>,
     /// The reason for the last decision. The trace contains a reason only when it changes.
     pub reason: Option<Reason>,
@@ -219,11 +219,11 @@ pub(crate) struct Agent {
 
 impl Agent {
     /// The events that the agent receives now.
-    pub fn take_events(&mut self, now: BootInstant) -> Vec<Event> {
+    pub fn take_events(&mut self, now: BootInstant) -> Vec<HostEvent> {
         let mut due = Vec::new();
         for (at, event) in std::mem::take(&mut self.inbox) {
             if at <= now {
-                self.is_stopping |= matches!(event, Event::Terminate { .. });
+                self.is_stopping |= matches!(event, HostEvent::Terminate { .. });
                 due.push(event);
             } else {
                 self.inbox.push((at, event));
@@ -366,7 +366,7 @@ impl Machine {
     pub fn end_server(&mut self, now: BootInstant, delay: Duration) {
         let Some(server) = self.server.take() else { return };
         let reported = now.max(self.guard.hangs_until) + delay;
-        self.tell(reported, Event::ServerExited { pid: server.pid });
+        self.tell(reported, HostEvent::ServerExited { pid: server.pid });
     }
 
     /// Shuts the server down. Only a primary writes a shutdown checkpoint.
@@ -377,14 +377,14 @@ impl Machine {
     }
 
     /// Sends an event to the agent.
-    pub fn tell(&mut self, at: BootInstant, event: Event) {
+    pub fn tell(&mut self, at: BootInstant, event: HostEvent) {
         if let Some(agent) = &mut self.agent {
             agent.inbox.push((at, event));
         }
     }
 
     pub fn answer(&mut self, at: BootInstant, task: TaskId, result: Result<Answer, Diagnostic>) {
-        self.tell(at, Event::Answered { task, result });
+        self.tell(at, HostEvent::Answered { task, result });
     }
 
     /// Starts an agent, which takes over what the last one has left.
@@ -480,17 +480,19 @@ impl Machine {
                 Some(_) => Some(DiskEvidence::WalEnd(status.received)),
                 None => (!server.in_recovery).then_some(DiskEvidence::NoStandbySignal),
             };
-            let seen = |evidence| (now, Event::SeenOnDisk { pid: server.pid, evidence });
+            let seen = |evidence| (now, HostEvent::SeenOnDisk { pid: server.pid, evidence });
             agent.inbox.extend(evidence.map(seen));
             ProbeResult::Alive
         } else {
             ProbeResult::Answer(Box::new(status))
         };
         let probe = Probe { pid: server.pid, started_at: now, result };
-        agent.inbox.push((now, Event::Probed(probe)));
+        agent.inbox.push((now, HostEvent::Probed(probe)));
         if let Some(CheckOrder { pid, .. }) = agent.member.check_order() {
             let result = server.check(now < self.sessions_blocked_until);
-            agent.inbox.push((now, Event::Checked(Check { pid, started_at: now, result })));
+            agent
+                .inbox
+                .push((now, HostEvent::Checked(ClientCheck { pid, started_at: now, result })));
         }
     }
 

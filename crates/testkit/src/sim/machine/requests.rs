@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::member::UpgradeStep;
-use howdah_core::member::host::{Answer, Arming, Effect, End, Request, TaskId, Upstream};
+use howdah_core::member::host::{Answer, Arming, Effect, End, HostRequest, TaskId, Upstream};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, MemberName, Position, Timeline};
 use howdah_guard::terms::Armed;
@@ -21,36 +21,36 @@ pub(crate) fn refused(why: impl ToString) -> Diagnostic {
 }
 
 /// The shortest and the longest duration, in steps, and whether the request needs the guard.
-fn requirements(request: &Request) -> (u64, u64, bool) {
+fn requirements(request: &HostRequest) -> (u64, u64, bool) {
     match request {
-        Request::Arm(_)
-        | Request::Enforce { .. }
-        | Request::Disarm { .. }
-        | Request::FindServer => (0, 0, true),
-        Request::FindMissingWal => (0, 1, true),
-        Request::Kill => (1, 2, true),
-        Request::EndWalReceiver { .. } | Request::BlockClients => (1, 4, true),
-        Request::ShutDown { .. } | Request::Promote { .. } => (1, 10, true),
-        Request::HandOver { .. } => (2, 20, true),
-        Request::Start(_) => (4, 20, true),
-        Request::Reload | Request::AdmitClients | Request::Follow(_) => (1, 2, true),
-        Request::Save(_)
-        | Request::FindEnd
-        | Request::ReadHistory(_)
-        | Request::RemoveOldData
-        | Request::Propose { .. } => (0, 1, false),
-        Request::Inspect { .. } | Request::UseCopy { .. } | Request::CompareWal { .. } => {
-            (1, 3, false)
-        }
-        Request::PreparePrimary { .. } | Request::Checkpoint => (1, 5, true),
-        Request::UnblockReplay => (1, 3, true),
-        Request::SetCommitQuorum { .. } => (1, 4, true),
-        Request::PrepareRewind { .. } => (5, 30, true),
-        Request::Initdb | Request::Rewind { .. } => (5, 30, false),
-        Request::FetchWal(_) => (2, 20, false),
-        Request::AddWal(_) | Request::ExamineSource(_) => (1, 6, false),
-        Request::Copy { .. } => (20, 100, false),
-        Request::Upgrade { step, .. } => super::upgrade_steps::requirements(*step),
+        HostRequest::Arm(_)
+        | HostRequest::Enforce { .. }
+        | HostRequest::Disarm { .. }
+        | HostRequest::FindServer => (0, 0, true),
+        HostRequest::FindMissingWal => (0, 1, true),
+        HostRequest::Kill => (1, 2, true),
+        HostRequest::EndWalReceiver { .. } | HostRequest::BlockClients => (1, 4, true),
+        HostRequest::ShutDown { .. } | HostRequest::Promote { .. } => (1, 10, true),
+        HostRequest::HandOver { .. } => (2, 20, true),
+        HostRequest::Start(_) => (4, 20, true),
+        HostRequest::Reload | HostRequest::AdmitClients | HostRequest::Follow(_) => (1, 2, true),
+        HostRequest::Save(_)
+        | HostRequest::FindEnd
+        | HostRequest::ReadHistory(_)
+        | HostRequest::RemoveOldData
+        | HostRequest::Propose { .. } => (0, 1, false),
+        HostRequest::Inspect { .. }
+        | HostRequest::UseCopy { .. }
+        | HostRequest::CompareWal { .. } => (1, 3, false),
+        HostRequest::PreparePrimary { .. } | HostRequest::Checkpoint => (1, 5, true),
+        HostRequest::UnblockReplay => (1, 3, true),
+        HostRequest::SetCommitQuorum { .. } => (1, 4, true),
+        HostRequest::PrepareRewind { .. } => (5, 30, true),
+        HostRequest::Initdb | HostRequest::Rewind { .. } => (5, 30, false),
+        HostRequest::FetchWal(_) => (2, 20, false),
+        HostRequest::AddWal(_) | HostRequest::ExamineSource(_) => (1, 6, false),
+        HostRequest::Copy { .. } => (20, 100, false),
+        HostRequest::Upgrade { step, .. } => super::upgrade_steps::requirements(*step),
     }
 }
 
@@ -58,7 +58,7 @@ impl Sim {
     /// Begins to carry out an effect that a member has asked for.
     pub(crate) fn begin(&mut self, name: &MemberName, effect: Effect) {
         match effect {
-            Effect::Ask { task, request: Request::Propose { command, limit } } => {
+            Effect::Ask { task, request: HostRequest::Propose { command, limit } } => {
                 self.propose(name, Some((task, limit)), *command);
             }
             Effect::Ask { task, request } => self.begin_request(name, task, request),
@@ -98,25 +98,25 @@ impl Sim {
         }
     }
 
-    fn begin_request(&mut self, name: &MemberName, task: TaskId, request: Request) {
+    fn begin_request(&mut self, name: &MemberName, task: TaskId, request: HostRequest) {
         let now = self.now;
         let (least, most, _) = requirements(&request);
         let mut due = now + self.steps(least, most) + self.lasting.delay_of(&request);
         let Some(machine) = self.machines.get_mut(name) else { return };
         // The files change at once, but the server reads them only when the request is carried out.
         match &request {
-            Request::AdmitClients => machine.disk.files.admits_clients = true,
-            Request::BlockClients => machine.disk.files.admits_clients = false,
-            Request::Follow(upstream) => {
+            HostRequest::AdmitClients => machine.disk.files.admits_clients = true,
+            HostRequest::BlockClients => machine.disk.files.admits_clients = false,
+            HostRequest::Follow(upstream) => {
                 let known_end = machine.agent.as_ref().map(|agent| agent.member.status().position);
                 machine.disk.files.known_end = known_end.unwrap_or_default();
                 machine.disk.files.upstream = Some(upstream.clone());
             }
-            Request::EndWalReceiver { .. } => machine.disk.files.upstream = None,
-            Request::Rewind { .. } => machine.disk.incomplete = true,
-            Request::Checkpoint => due = due.max(machine.checkpoints_until),
-            Request::Start(_) => due = due + std::mem::take(&mut machine.recovery),
-            Request::Upgrade { step: UpgradeStep::Link, .. } => due = due + machine.linking,
+            HostRequest::EndWalReceiver { .. } => machine.disk.files.upstream = None,
+            HostRequest::Rewind { .. } => machine.disk.incomplete = true,
+            HostRequest::Checkpoint => due = due.max(machine.checkpoints_until),
+            HostRequest::Start(_) => due = due + std::mem::take(&mut machine.recovery),
+            HostRequest::Upgrade { step: UpgradeStep::Link, .. } => due = due + machine.linking,
             _ => {}
         }
         let Some(agent) = &mut machine.agent else { return };
@@ -151,7 +151,7 @@ impl Sim {
             if hangs
                 || now < running.due
                 || has_report
-                    && matches!(running.request, Request::Promote { .. })
+                    && matches!(running.request, HostRequest::Promote { .. })
                     && !running.answered
             {
                 left.push(running);
@@ -170,9 +170,9 @@ impl Sim {
     }
 
     /// What the agent does if the guard does not answer in time.
-    fn without_guard(&mut self, name: &MemberName, request: &Request) -> Result {
+    fn without_guard(&mut self, name: &MemberName, request: &HostRequest) -> Result {
         match request {
-            Request::EndWalReceiver { .. } => {
+            HostRequest::EndWalReceiver { .. } => {
                 self.crash_server(name);
                 Ok(Answer::KilledWithoutGuard)
             }
@@ -210,7 +210,7 @@ impl Sim {
             return Err(refused("simulated"));
         }
         let fails = self.goes_wrong(15);
-        if fails && !matches!(running.request, Request::Kill | Request::Arm(_)) {
+        if fails && !matches!(running.request, HostRequest::Kill | HostRequest::Arm(_)) {
             self.carry_out_partially(name, &running.request);
             return Err(refused("simulated"));
         }
@@ -218,35 +218,35 @@ impl Sim {
         let delay = self.steps(0, 2);
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
         match &running.request {
-            Request::Save(_) if now < machine.full_until => return Err(refused("disk full")),
-            Request::Save(identity) => {
+            HostRequest::Save(_) if now < machine.full_until => return Err(refused("disk full")),
+            HostRequest::Save(identity) => {
                 let before = std::mem::replace(&mut machine.disk.identity, *identity);
                 if identity.promise < before.promise && identity.group == before.group {
                     self.fail(format!("{name} reduces its promise"));
                 }
             }
-            Request::Arm(arming) => return arm(machine, arming, now),
-            Request::Enforce { epoch, seen, terms } => {
+            HostRequest::Arm(arming) => return arm(machine, arming, now),
+            HostRequest::Enforce { epoch, seen, terms } => {
                 machine.guard.enforce(*epoch, *seen, terms, now).map_err(refused)?
             }
-            Request::Disarm { epoch, renewals, lease_lost } => {
+            HostRequest::Disarm { epoch, renewals, lease_lost } => {
                 machine.guard.disarm(*epoch, *renewals, *lease_lost, now).map_err(refused)?;
             }
-            Request::FindServer => {
+            HostRequest::FindServer => {
                 let pid = machine.server.as_ref().map(|server| server.pid);
                 return Ok(Answer::Server(pid));
             }
-            Request::ShutDown { .. } if cannot_shut_down(machine) => {
+            HostRequest::ShutDown { .. } if cannot_shut_down(machine) => {
                 return Ok(Answer::StillRunning);
             }
-            Request::ShutDown { .. } => machine.shut_down(now, delay),
-            Request::Kill => machine.end_server(now, delay),
-            Request::FindEnd => return Ok(answer_with_end(machine)),
-            Request::ReadHistory(_) => return Ok(history_of(machine)),
-            Request::FindMissingWal => return Ok(Answer::MissingWal(None)),
-            Request::Inspect { .. } => return Ok(Answer::Data(machine.data(now))),
-            Request::Start(start) => return self.start(name, start),
-            Request::Promote { epoch, timeline, .. } => {
+            HostRequest::ShutDown { .. } => machine.shut_down(now, delay),
+            HostRequest::Kill => machine.end_server(now, delay),
+            HostRequest::FindEnd => return Ok(answer_with_end(machine)),
+            HostRequest::ReadHistory(_) => return Ok(history_of(machine)),
+            HostRequest::FindMissingWal => return Ok(Answer::MissingWal(None)),
+            HostRequest::Inspect { .. } => return Ok(Answer::Data(machine.data(now))),
+            HostRequest::Start(start) => return self.start(name, start),
+            HostRequest::Promote { epoch, timeline, .. } => {
                 machine.guard.lease.authority(*epoch, reading(now)).map_err(refused)?;
                 let begun = machine.disk.next_timeline.take().unwrap_or(*timeline);
                 self.promote(name, Some(*epoch), begun)?;
@@ -255,30 +255,30 @@ impl Sim {
                 }
                 return Ok(self.server_status(name));
             }
-            Request::Initdb => initdb(machine),
-            Request::PrepareRewind { epoch, .. } => {
+            HostRequest::Initdb => initdb(machine),
+            HostRequest::PrepareRewind { epoch, .. } => {
                 machine.rewinds_in = *epoch;
                 machine.end_server(now, delay);
             }
-            Request::Rewind { source, fork } => return self.rewind(name, source, *fork),
-            Request::FetchWal(fetch) => return self.fetch_wal(fetch),
-            Request::AddWal(_) => return self.add_wal(name),
-            Request::ExamineSource(_) => return self.examine_source(name),
-            Request::Copy { source, .. } => return self.copy(name, source),
-            Request::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
-            Request::CompareWal { source, .. } => return self.compare_wal(name, source),
-            Request::HandOver { to, .. } => return self.hand_over(name, to),
-            Request::Upgrade { id, step } => return self.upgrade_step(name, *id, *step),
-            Request::RemoveOldData | Request::Propose { .. } => {}
+            HostRequest::Rewind { source, fork } => return self.rewind(name, source, *fork),
+            HostRequest::FetchWal(fetch) => return self.fetch_wal(fetch),
+            HostRequest::AddWal(_) => return self.add_wal(name),
+            HostRequest::ExamineSource(_) => return self.examine_source(name),
+            HostRequest::Copy { source, .. } => return self.copy(name, source),
+            HostRequest::UseCopy { keep_old } => return self.use_copy(name, *keep_old),
+            HostRequest::CompareWal { source, .. } => return self.compare_wal(name, source),
+            HostRequest::HandOver { to, .. } => return self.hand_over(name, to),
+            HostRequest::Upgrade { id, step } => return self.upgrade_step(name, *id, *step),
+            HostRequest::RemoveOldData | HostRequest::Propose { .. } => {}
             other => return self.change_server(name, other),
         }
         Ok(Answer::Done)
     }
 
     /// Carries out a request that only changes the running server.
-    fn change_server(&mut self, name: &MemberName, request: &Request) -> Result {
+    fn change_server(&mut self, name: &MemberName, request: &HostRequest) -> Result {
         // WAL senders that do not read a new commit quorum in time are ended.
-        let sets_quorum = matches!(request, Request::SetCommitQuorum { .. });
+        let sets_quorum = matches!(request, HostRequest::SetCommitQuorum { .. });
         let reconnecting = sets_quorum && self.goes_wrong(2);
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
         let wal_end = machine.disk.wal.end;
@@ -289,13 +289,15 @@ impl Sim {
         // The other requests reload the configuration.
         if !matches!(
             request,
-            Request::PreparePrimary { .. } | Request::Checkpoint | Request::UnblockReplay
+            HostRequest::PreparePrimary { .. }
+                | HostRequest::Checkpoint
+                | HostRequest::UnblockReplay
         ) {
             server.read(&machine.disk.files, wal_end);
         }
         match request {
-            Request::EndWalReceiver { .. } => server.streaming = false,
-            Request::SetCommitQuorum { commits, .. } => {
+            HostRequest::EndWalReceiver { .. } => server.streaming = false,
+            HostRequest::SetCommitQuorum { commits, .. } => {
                 server.checks_standbys &= server.commits.acks > 0;
                 let is_proven = server.checks_standbys || commits.acks == 0;
                 (server.commits, server.altered) = (commits.clone(), false);
@@ -312,14 +314,14 @@ impl Sim {
                     Answer::NeedsCheckpoint(status)
                 });
             }
-            Request::Checkpoint => {
+            HostRequest::Checkpoint => {
                 server.checks_standbys = server.commits.acks > 0;
                 return Ok(self.server_status(name));
             }
-            Request::BlockClients | Request::UnblockReplay => {
+            HostRequest::BlockClients | HostRequest::UnblockReplay => {
                 server.report.take_if(|report| !report.is_stuck);
                 return Ok(match request {
-                    Request::BlockClients => answer_with_end(machine),
+                    HostRequest::BlockClients => answer_with_end(machine),
                     _ if server.report.is_some() => Answer::StillRunning,
                     _ => Answer::Done,
                 });
@@ -334,10 +336,10 @@ impl Sim {
 
     /// Applies an effect that a request can have even though it fails: PostgreSQL crashes after the promotion or is
     /// promoted late, or only some WAL senders use the new setting.
-    fn carry_out_partially(&mut self, name: &MemberName, request: &Request) {
+    fn carry_out_partially(&mut self, name: &MemberName, request: &HostRequest) {
         let (now, bits) = (self.now, self.chance.next());
         match request {
-            Request::Promote { epoch, timeline, .. } => {
+            HostRequest::Promote { epoch, timeline, .. } => {
                 let lease = &self.machines[name].guard.lease;
                 let permitted = lease.authority(*epoch, reading(now)).is_ok();
                 let late = now + self.steps(1, 40);
@@ -350,8 +352,8 @@ impl Sim {
                     server.promotes_at = Some((late, *timeline));
                 }
             }
-            Request::AddWal(_) if bits.is_multiple_of(2) => _ = self.add_wal(name),
-            Request::SetCommitQuorum { commits, .. } => {
+            HostRequest::AddWal(_) if bits.is_multiple_of(2) => _ = self.add_wal(name),
+            HostRequest::SetCommitQuorum { commits, .. } => {
                 let Some(server) = self.server(name) else { return };
                 server.commits = commits.clone();
                 for (nth, sender) in server.senders.values_mut().enumerate() {

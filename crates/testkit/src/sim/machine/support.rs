@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use howdah_core::cluster::command::RecordVoters;
-use howdah_core::member::host::Event;
+use howdah_core::member::host::HostEvent;
 use howdah_core::procedure::{AskGuard, Withdrawal};
 use howdah_core::{BootInstant, Command, Incarnation, MemberName, WallTime};
 use howdah_guard::support::Pace;
@@ -127,7 +127,7 @@ impl Sim {
         let report = machine.guard.support.report(machine.guard.lease.armed(), now);
         if let Some(agent) = machine.agent.as_mut().filter(|agent| agent.support != report) {
             agent.support = report.clone();
-            agent.inbox.push((now, Event::Support(report)));
+            agent.inbox.push((now, HostEvent::Support(report)));
         }
         self.note_situation(
             name,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use howdah_core::cluster::command::Failover;
-use howdah_core::cluster::recovery::{NewGroup, Plan, Survivor};
+use howdah_core::cluster::recovery::{NewGroup, RecoveryPlan, Survivor};
 use howdah_core::cluster::succession::{
     Addresses, Greeting, Own, Reaction, Standing, awaited_before_founding,
 };
@@ -90,8 +90,12 @@ impl Sim {
         let group = NewGroup { now: self.wall_time(), ..group };
         let survivor =
             Survivor { name: group.member.clone(), data_id: Some(data_id), has_log: true };
-        let plan = Plan { survivors: vec![survivor], holder_is_stopped: true, ..Plan::default() };
-        let plan = Plan { lost: plan.silent(&state), ..plan };
+        let plan = RecoveryPlan {
+            survivors: vec![survivor],
+            holder_is_stopped: true,
+            ..RecoveryPlan::default()
+        };
+        let plan = RecoveryPlan { lost: plan.silent(&state), ..plan };
         let state = match self.chance.once_in(3) || plan.check(&state).is_err() {
             true => state.for_other_data(&group),
             false => state.recovered(&plan, &group),

@@ -1,7 +1,7 @@
 //! An operator who makes each kind of request in a settled cluster, first as a dry run.
 
-use howdah_core::cluster::activity::sequence::Kind;
-use howdah_core::cluster::activity::{Activity, Request};
+use howdah_core::cluster::activity::sequence::SequenceKind;
+use howdah_core::cluster::activity::{Activity, ActivityRequest};
 use howdah_core::cluster::command::{
     AdvanceUpgrade, Failover, RequestSwitchover, SetFence, SetPause, UpgradeChange,
 };
@@ -22,59 +22,62 @@ impl Sim {
     }
 
     /// Whether the command's dry run on n1 would find all preconditions met.
-    pub fn dry_run(&mut self, request: Request) -> bool {
+    pub fn dry_run(&mut self, request: ActivityRequest) -> bool {
         let (me, successor) = (MemberName::from("n1"), self.successor());
         self.apply_log(&me);
         let checks = self.with_view(&me, |view| match request {
-            Request::Switchover => view.switchover_checks(None, Some(&successor)).0,
-            Request::Failover => view.failover_checks(None, false),
-            Request::Removal => view.removal_checks(&OTHER.into(), None),
-            Request::KeeperRemoval => view.removal_checks(&KEEPER.into(), None),
-            Request::Upgrade | Request::Drill => view.health_checks(request),
+            ActivityRequest::Switchover => view.switchover_checks(None, Some(&successor)).0,
+            ActivityRequest::Failover => view.failover_checks(None, false),
+            ActivityRequest::Removal => view.removal_checks(&OTHER.into(), None),
+            ActivityRequest::KeeperRemoval => view.removal_checks(&KEEPER.into(), None),
+            ActivityRequest::Upgrade | ActivityRequest::Drill => view.health_checks(request),
             _ => view.state.admission_checks(request, &[]),
         });
         checks.is_some_and(|checks| first_unmet(&checks).is_none())
     }
 
     /// Makes the request without any check. Returns whether the log has accepted it; `None` if the log has no such command.
-    pub fn request(&mut self, request: Request) -> Option<bool> {
+    pub fn request(&mut self, request: ActivityRequest) -> Option<bool> {
         let (state, at, entries) = (self.state.clone(), WallTime(0), self.next_index());
         let (epoch, from, to) = (state.epoch(), MemberName::from("n1"), self.successor());
         match request {
-            Request::Restore | Request::Backup => {
-                self.begin_on_standby(request == Request::Restore)
+            ActivityRequest::Restore | ActivityRequest::Backup => {
+                self.begin_on_standby(request == ActivityRequest::Restore)
             }
-            Request::Upgrade => self.request_upgrade(Some(KEEPER.into())),
-            Request::Undo => self.request_undo(),
-            Request::FinishUpgrade => {
+            ActivityRequest::Upgrade => self.request_upgrade(Some(KEEPER.into())),
+            ActivityRequest::Undo => self.request_undo(),
+            ActivityRequest::FinishUpgrade => {
                 self.commit(AdvanceUpgrade::new(1, UpgradeChange::Finish).into())
             }
-            Request::Pause => self.commit(SetPause { paused: true, at }.into()),
-            Request::Resume => self.commit(SetPause { paused: false, at }.into()),
-            Request::Restart => self.begin_sequence(Kind::RollingRestart)?,
-            Request::AgentRestart => self.begin_sequence(Kind::AgentRestart)?,
+            ActivityRequest::Pause => self.commit(SetPause { paused: true, at }.into()),
+            ActivityRequest::Resume => self.commit(SetPause { paused: false, at }.into()),
+            ActivityRequest::Restart => self.begin_sequence(SequenceKind::RollingRestart)?,
+            ActivityRequest::AgentRestart => self.begin_sequence(SequenceKind::AgentRestart)?,
             // Another command changes the leader of a standby cluster.
-            Request::Switchover | Request::Failover if state.is_standby_cluster() => {}
-            Request::Switchover => self.commit(RequestSwitchover { epoch, from, to, at }.into()),
-            Request::Failover => {
+            ActivityRequest::Switchover | ActivityRequest::Failover
+                if state.is_standby_cluster() => {}
+            ActivityRequest::Switchover => {
+                self.commit(RequestSwitchover { epoch, from, to, at }.into())
+            }
+            ActivityRequest::Failover => {
                 let (candidate, allow_data_loss, holder_is_stopped) = Default::default();
                 self.commit(
                     Failover { epoch, candidate, allow_data_loss, holder_is_stopped, at }.into(),
                 );
             }
-            Request::Apply => self.begin_apply(),
-            Request::Settings => self
+            ActivityRequest::Apply => self.begin_apply(),
+            ActivityRequest::Settings => self
                 .commit(self.change_to(Settings { ttl_ms: 6000, ..state.settings.clone() }).into()),
-            Request::Removal => self.remove(&OTHER.into()),
-            Request::KeeperRemoval => self.remove(&KEEPER.into()),
-            Request::Fence => {
+            ActivityRequest::Removal => self.remove(&OTHER.into()),
+            ActivityRequest::KeeperRemoval => self.remove(&KEEPER.into()),
+            ActivityRequest::Fence => {
                 self.commit(SetFence { member: OTHER.into(), fenced: true, at }.into())
             }
-            Request::Reinit => {
+            ActivityRequest::Reinit => {
                 _ = self.on_member(&OTHER.into(), howdah_core::member::Member::reinit)
             }
-            Request::Drill => self.crash_leader(),
-            Request::Lease | Request::Provision | Request::Unattended => {}
+            ActivityRequest::Drill => self.crash_leader(),
+            ActivityRequest::Lease | ActivityRequest::Provision | ActivityRequest::Unattended => {}
         }
         (self.next_index() > entries).then_some(self.was_accepted)
     }
@@ -92,7 +95,7 @@ impl Sim {
         self.run_until(|sim| !sim.has_work())?;
         self.run_for(DOWNTIME)?;
         self.abandon_task();
-        self.request(Request::Resume);
+        self.request(ActivityRequest::Resume);
         self.commit(SetFence { member: OTHER.into(), fenced: false, at: WallTime(0) }.into());
         let now = self.now;
         self.await_health(now).map(drop)

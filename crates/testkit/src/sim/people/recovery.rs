@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::command::Failover;
-use howdah_core::cluster::recovery::{Loss, NewGroup, Plan, Survivor};
+use howdah_core::cluster::recovery::{Loss, NewGroup, RecoveryPlan, Survivor};
 use howdah_core::cluster::succession::LastEntry;
 use howdah_core::{
     Ballot, BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName, Reason,
@@ -191,7 +191,7 @@ impl Sim {
         self.machines[name].agent.as_ref().is_some_and(|it| it.member.job() == Some(Job::Rewind))
     }
 
-    fn plan(&self, split: &Split) -> Plan {
+    fn plan(&self, split: &Split) -> RecoveryPlan {
         let survivor = |name: &MemberName| {
             let disk = &self.machines[name].disk;
             // `howdah recover` does not rely on such data, even if the rewind has not changed it yet.
@@ -203,9 +203,13 @@ impl Sim {
             Survivor { name: name.clone(), data_id, has_log: !split.without_log.contains(name) }
         };
         let survivors = split.survivors.iter().map(survivor).collect();
-        let plan =
-            Plan { survivors, holder_is_stopped: true, overrules: split.rival, ..Plan::default() };
-        Plan { lost: plan.silent(&split.state), ..plan }
+        let plan = RecoveryPlan {
+            survivors,
+            holder_is_stopped: true,
+            overrules: split.rival,
+            ..RecoveryPlan::default()
+        };
+        RecoveryPlan { lost: plan.silent(&split.state), ..plan }
     }
 
     pub(crate) fn new_group(&self, founder: &MemberName, id: ClusterId) -> NewGroup {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::backup::{BackupCommand, RestorePlan, Run, Target, Task};
-use howdah_core::member::host::Event;
+use howdah_core::cluster::backup::{BackupCommand, RestorePlan, Run, StoreTask, Target};
+use howdah_core::member::host::HostEvent;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Command, Epoch, Lsn, MemberName, Position, WallTime};
@@ -49,7 +49,7 @@ impl Simulated for Restore {
         match action {
             RestoreAction::Recover(_) => machine.disk.copy = Some(wal),
             RestoreAction::Replace { keep_old } => {
-                machine.tell(now, Event::RestoreReady { keep_old })
+                machine.tell(now, HostEvent::RestoreReady { keep_old })
             }
             RestoreAction::ReadFork(_) => {
                 return Some(Ok(RestoreAnswer::Fork(*machine.disk.wal.history.last()?)));
@@ -121,7 +121,7 @@ impl Sim {
             must_reach: Lsn(0),
             needs_all_wal: false,
         };
-        self.begin_task(runner, Task::Restore(plan));
+        self.begin_task(runner, StoreTask::Restore(plan));
         self.restores.targets.resize(self.state.backups.begun as usize, wal);
     }
 
@@ -130,11 +130,11 @@ impl Sim {
         let target = self.restores.archive.len().checked_sub(1).or_else(|| self.archive_wal());
         match target.filter(|_| is_restore) {
             Some(target) => self.begin_restore("n2".into(), target),
-            None => self.begin_task("n2".into(), Task::Backup { full: true }),
+            None => self.begin_task("n2".into(), StoreTask::Backup { full: true }),
         }
     }
 
-    fn begin_task(&mut self, runner: MemberName, task: Task) {
+    fn begin_task(&mut self, runner: MemberName, task: StoreTask) {
         let (id, epoch) = (self.state.backups.begun + 1, self.state.epoch());
         let run =
             Run { id, task, runner, epoch, at: WallTime(0), slot: None, attempt: 0, store: None };

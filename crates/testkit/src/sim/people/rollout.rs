@@ -77,7 +77,7 @@ impl Sim {
         });
         let Some((name, member)) = outdated else { return };
         let (name, at) = (name.clone(), WallTime(0));
-        let member = howdah_core::Member { feature_level: FEATURE_LEVEL, ..member.clone() };
+        let member = howdah_core::MemberRecord { feature_level: FEATURE_LEVEL, ..member.clone() };
         let level_before = self.state.feature_level;
         let is_electing = self.state.election.is_some();
         self.commit(if name.as_str() == WITNESS {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::activity::sequence::{Kind, Sequence, Step, Task};
+use howdah_core::cluster::activity::sequence::{
+    Sequence, SequenceKind, SequenceStep, SequenceTask,
+};
 use howdah_core::cluster::command::{BeginSequence, EndStep};
 use howdah_core::procedure::{CurrentStep, TaskAction};
 use howdah_core::status::RestartOrder;
@@ -12,8 +14,12 @@ use crate::sim::Sim;
 use crate::sim::faults::Fault;
 use crate::sim::machine::procedures::{Runners, Running, Simulated};
 
-pub(crate) const KINDS: [Kind; 4] =
-    [Kind::Restart, Kind::ScheduledRestart, Kind::RollingRestart, Kind::AgentRestart];
+pub(crate) const KINDS: [SequenceKind; 4] = [
+    SequenceKind::Restart,
+    SequenceKind::ScheduledRestart,
+    SequenceKind::RollingRestart,
+    SequenceKind::AgentRestart,
+];
 
 impl Simulated for CurrentStep {
     fn due(sim: &Sim, name: &MemberName) -> Option<Self> {
@@ -63,24 +69,25 @@ impl Sim {
     }
 
     /// Begins a sequence for all members, as `howdah restart` plans it.
-    pub(crate) fn begin_sequence(&mut self, kind: Kind) -> Option<()> {
+    pub(crate) fn begin_sequence(&mut self, kind: SequenceKind) -> Option<()> {
         let leader = self.state.first_upstream()?.clone();
         let report = self.with_view(&leader, |view| view.report())?;
         let mut order = RestartOrder::of(&report.members.iter().collect::<Vec<_>>());
-        let restart = |_: &MemberName| Task::RestartPostgres { timeout_ms: 0, only: None };
+        let restart = |_: &MemberName| SequenceTask::RestartPostgres { timeout_ms: 0, only: None };
         let steps = match kind {
-            Kind::Restart => order.steps(&report.members, kind, restart),
+            SequenceKind::Restart => order.steps(&report.members, kind, restart),
             // The leader is first, as if a limit were lowered.
-            Kind::ScheduledRestart => {
+            SequenceKind::ScheduledRestart => {
                 order.members.reverse();
                 order.steps(&report.members, kind, restart)
             }
-            Kind::RollingRestart => {
-                let switch_back = Step::new(&leader, Task::TakeOver);
+            SequenceKind::RollingRestart => {
+                let switch_back = SequenceStep::new(&leader, SequenceTask::TakeOver);
                 [order.steps(&report.members, kind, restart), vec![switch_back]].concat()
             }
-            Kind::AgentRestart => {
-                let step = |name| Step::new(name, Task::RestartAgent { was_ready: true });
+            SequenceKind::AgentRestart => {
+                let step =
+                    |name| SequenceStep::new(name, SequenceTask::RestartAgent { was_ready: true });
                 order.members.iter().map(step).collect()
             }
         };

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::backup::{BackupCommand, Progress};
+use howdah_core::cluster::backup::{ArchiveProgress, BackupCommand};
 use howdah_core::cluster::election::fetch::Fetch;
 use howdah_core::member::host::Answer;
 use howdah_core::{BootInstant, Command, Epoch, Lsn, Position, Timeline, WallTime};
@@ -139,7 +139,7 @@ impl Sim {
             return Some(BackupCommand::Close { epoch, destination: removed.destination.clone() });
         }
         let (seen, mut next, mut how) =
-            (archive.next, state.archived_in(archive), Progress::ByLeader);
+            (archive.next, state.archived_in(archive), ArchiveProgress::ByLeader);
         if next == seen {
             next = Some(path.after(seen)).filter(|next| next.lsn <= end && is_up(name))?;
             let is_in_other = other
@@ -154,7 +154,7 @@ impl Sim {
                     path.segments_from(seen.lsn).find(|it| !stores.released.contains(it))?;
                 (next, how) = (
                     if state.is_store_behind(name) { path.segment(end) } else { oldest },
-                    Progress::Skipped,
+                    ArchiveProgress::Skipped,
                 );
                 self.note_situation(&name.into(), "the store gets a gap");
             }

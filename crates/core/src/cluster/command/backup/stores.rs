@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::archive;
 use crate::cluster::activity::Activity;
-use crate::cluster::backup::{Archive, BackupConflict, Backups, Progress, Run};
+use crate::cluster::backup::{Archive, ArchiveProgress, BackupConflict, Backups, Run};
 use crate::cluster::recovery::TIMELINES_SKIPPED;
 use crate::cluster::{ClusterState, EventDetail, Rejection};
 use crate::ids::{Epoch, Position, Timeline, WallTime};
@@ -112,7 +112,7 @@ pub(super) fn advance(
     epoch: Epoch,
     store: Option<&str>,
     Range { start: seen, end: next }: Range<Position>,
-    how: Progress,
+    how: ArchiveProgress,
     at: WallTime,
 ) -> Result<Option<EventDetail>, Rejection> {
     // After its release, the last leader completes the archive for a restore.
@@ -127,8 +127,8 @@ pub(super) fn advance(
         return Err(OUTDATED);
     }
     archive.next = next;
-    archive.leader_lacks_next = how == Progress::LeaderLacks;
-    if how == Progress::Skipped {
+    archive.leader_lacks_next = how == ArchiveProgress::LeaderLacks;
+    if how == ArchiveProgress::Skipped {
         // A gap that passed the other store would release segments which that store may still get from a standby.
         archive.next = ahead.map_or(next, |ahead| ahead.min(next));
         archive.gap = Some(seen.lsn);

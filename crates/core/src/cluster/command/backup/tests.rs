@@ -1,9 +1,10 @@
-use crate::cluster::backup::schedule::{self, Due, Slots, Standby, runner};
+use crate::cluster::backup::schedule::{self, Due, RunnerCandidate, Slots, runner};
 use crate::cluster::backup::{
-    BACKUP, BackupCommand, BackupConflict, Done, Progress, RestorePlan, Run, Target, Task,
+    ArchiveProgress, BACKUP, BackupCommand, BackupConflict, Done, RestorePlan, Run, StoreTask,
+    Target,
 };
 use crate::cluster::command::{CloseElection, Command, Outcome, Rejection, SetFence};
-use crate::cluster::{ClusterState, LeaderRecord, LeaseState, Member};
+use crate::cluster::{ClusterState, LeaderRecord, LeaseState, MemberRecord};
 use crate::ids::*;
 use crate::level::FEATURE_LEVEL;
 use crate::text::Diagnostic;
@@ -13,7 +14,7 @@ const START: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
 /// n1 leads in epoch 1, and has opened the archive at the time 0.
 fn cluster() -> ClusterState {
     let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
-    state.members = ["n1", "n2", "n3"].map(|name| (name.into(), Member::default())).into();
+    state.members = ["n1", "n2", "n3"].map(|name| (name.into(), MemberRecord::default())).into();
     state.timelines.begin_with(Epoch(1), Timeline(1), &[]);
     let (holder, epoch) = ("n1".into(), Epoch(1));
     state.leader =
@@ -43,7 +44,7 @@ fn apply(state: &mut ClusterState, command: BackupCommand) -> Option<Rejection> 
     Some(why)
 }
 
-fn run(state: &ClusterState, task: Task) -> Run {
+fn run(state: &ClusterState, task: StoreTask) -> Run {
     let (id, epoch) = (state.backups.begun + 1, state.epoch());
     Run {
         id,
@@ -72,7 +73,12 @@ fn due(backups: &crate::cluster::backup::Backups, slots: Slots, now: WallTime) -
 }
 
 /// Runs what is due at `now`, and returns the task and its attempt.
-fn run_due(state: &mut ClusterState, slots: Slots, now: u64, is_ok: bool) -> Option<(Task, u32)> {
+fn run_due(
+    state: &mut ClusterState,
+    slots: Slots,
+    now: u64,
+    is_ok: bool,
+) -> Option<(StoreTask, u32)> {
     let due = due(&state.backups, slots, WallTime(now))?;
     let begin = BackupCommand::Begin(Run {
         slot: due.slot,
@@ -95,7 +101,7 @@ fn run_due(state: &mut ClusterState, slots: Slots, now: u64, is_ok: bool) -> Opt
 
 #[test]
 fn each_slot_has_one_runner_and_a_failed_backup_is_repeated_twice() {
-    let (mut state, incremental) = (cluster(), Task::Backup { full: false });
+    let (mut state, incremental) = (cluster(), StoreTask::Backup { full: false });
     let slots = |full, incremental, drill| Slots {
         full: Some(WallTime(full)),
         incremental: Some(WallTime(incremental)),
@@ -111,7 +117,7 @@ fn each_slot_has_one_runner_and_a_failed_backup_is_repeated_twice() {
         (slots(0, 10, 0), 18_000, true, None),
         // Several slots were missed.
         (slots(20_000, 30_000, 25_000), 31_000, true, Some((BACKUP, 1))),
-        (slots(20_000, 30_000, 25_000), 31_001, true, Some((Task::Drill, 1))),
+        (slots(20_000, 30_000, 25_000), 31_001, true, Some((StoreTask::Drill, 1))),
         (slots(20_000, 30_000, 25_000), 31_002, true, None),
     ] {
         assert_eq!(run_due(&mut state, slots, now, is_ok), expected, "at {now}");
@@ -120,8 +126,11 @@ fn each_slot_has_one_runner_and_a_failed_backup_is_repeated_twice() {
 
 #[test]
 fn the_last_attempt_is_that_of_the_leader() {
-    let standby =
-        |name: &str, is_synchronous| Standby { is_synchronous, lag_bytes: 0, name: name.into() };
+    let standby = |name: &str, is_synchronous| RunnerCandidate {
+        is_synchronous,
+        lag_bytes: 0,
+        name: name.into(),
+    };
     let standbys = vec![standby("n2", true), standby("n3", false), standby("n4", true)];
     assert_eq!(
         [0, 1, 2, 3].map(|attempt| runner(
@@ -147,11 +156,11 @@ fn only_the_current_epoch_advances_the_archive_and_a_gap_requires_a_new_backup()
         at: WallTime(5),
     };
     let outdated = Some(Rejection::Backup(BackupConflict::Outdated));
-    assert_eq!(apply(&mut state, archived(0, Progress::ByLeader)), outdated);
+    assert_eq!(apply(&mut state, archived(0, ArchiveProgress::ByLeader)), outdated);
     let first = BackupCommand::Begin(run(&state, BACKUP));
     assert_eq!(apply(&mut state, first), None);
-    assert_eq!(apply(&mut state, archived(1, Progress::Skipped)), None);
-    assert_eq!(apply(&mut state, archived(1, Progress::ByLeader)), outdated);
+    assert_eq!(apply(&mut state, archived(1, ArchiveProgress::Skipped)), None);
+    assert_eq!(apply(&mut state, archived(1, ArchiveProgress::ByLeader)), outdated);
     end(&mut state, true, 6);
     assert_eq!(run_due(&mut state, Slots::default(), 7, true), Some((BACKUP, 1)));
     assert_eq!(
@@ -189,7 +198,7 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
         must_reach: Lsn(0),
     };
     let begin = |state: &mut ClusterState| {
-        apply(state, BackupCommand::Begin(run(state, Task::Restore(plan.clone()))))
+        apply(state, BackupCommand::Begin(run(state, StoreTask::Restore(plan.clone()))))
     };
     assert_eq!(begin(&mut state), None);
     end(&mut state, false, 1);
@@ -205,7 +214,7 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
         at: WallTime(0),
     });
     for command in [unfence, close] {
-        let busy = BackupConflict::Busy(Box::new(Task::Restore(plan.clone())));
+        let busy = BackupConflict::Busy(Box::new(StoreTask::Restore(plan.clone())));
         assert_eq!(state.apply(9, command), Outcome::Rejected(Rejection::Backup(busy)));
     }
     let parent = HistoryEntry { timeline: Timeline(1), end: Lsn(150) };

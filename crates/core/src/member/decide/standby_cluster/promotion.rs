@@ -23,20 +23,24 @@ pub(super) fn decide(view: &View<'_>) -> Option<Decision> {
     let accepts = view.state.pending_promotion()?.accepts;
     let attempt = view.state.bootstrap.attempt()?;
     let (step, reason) = match next(view, attempt, accepts) {
-        Ok(Next::Act(decision)) => return Some(decision.until(view.now + view.timings.window)),
-        Ok(Next::Complete(data)) => (PromotionStep::Complete(data), Reason::PreparesPromotion),
+        Ok(PromotionMove::Act(decision)) => {
+            return Some(decision.until(view.now + view.timings.window));
+        }
+        Ok(PromotionMove::Complete(data)) => {
+            (PromotionStep::Complete(data), Reason::PreparesPromotion)
+        }
         Err(why) => (PromotionStep::Refuse(why.clone()), Reason::RefusesPromotion(why)),
     };
     let command = AdvancePromotion { attempt, step, at: WallTime::default() };
     Some(Decision::act(Action::Propose(Box::new(command.into())), reason))
 }
 
-enum Next {
+enum PromotionMove {
     Act(Decision),
     Complete(PromotedData),
 }
 
-fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<Next, StandbyRefusal> {
+fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<PromotionMove, StandbyRefusal> {
     // The operator's command has ended by then, and the source may have been started again.
     if view.now >= view.lease.record_seen + view.timings.promotion_request {
         return Err(StandbyRefusal::Interrupted);
@@ -52,7 +56,7 @@ fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<Next, StandbyRef
     // The source must have stopped (rules P1 and P2). Only an examination for this request counts.
     let circumstances = match &source.last {
         Some((circumstances, _)) if circumstances.promotion == Some(attempt) => circumstances,
-        _ => return Ok(Next::Act(examine)),
+        _ => return Ok(PromotionMove::Act(examine)),
     };
     if let Some(Err(refusal)) = source.verdict(accepts) {
         return Err(refusal);
@@ -60,18 +64,18 @@ fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<Next, StandbyRef
 
     // The server then stops receiving WAL, and a second examination finds its final position.
     if view.local.promise_proven != Some(EPOCH) {
-        return Ok(Next::Act(
+        return Ok(PromotionMove::Act(
             view.unless_failed(Job::Promise, act(Action::Promise { epoch: EPOCH })),
         ));
     }
     let report = match source.report() {
         Some(report) if circumstances.was_detached => report,
-        _ => return Ok(Next::Act(examine)),
+        _ => return Ok(PromotionMove::Act(examine)),
     };
     if let Some(name) = member_with_more_wal(view, data.system_identifier, report) {
         return Err(StandbyRefusal::MemberIsAhead(name.clone()));
     }
-    Ok(Next::Complete(PromotedData {
+    Ok(PromotionMove::Complete(PromotedData {
         system_identifier: data.system_identifier,
         end: report.own.end,
         history: newest_ancestors(&report.own.history).to_vec(),
