@@ -1,13 +1,10 @@
 //! Reloads the configuration file, after SIGHUP or a command.
 //!
-//! Tags, scripts, the proxy's permitted networks, PostgreSQL parameters, the lines for pg_hba.conf and pg_ident.conf, the passwords for
-//! replication and rewinding, and the role for monitoring take effect immediately, except
-//! parameters for which PostgreSQL must be restarted. Changes in `bootstrap` have no effect on an
+//! The table of keys says what takes effect immediately. Changes in `bootstrap` have no effect on an
 //! existing cluster, and are reported as ignored. Other changes are reported, and take effect when
 //! howdah is restarted. If the file contains an error, nothing changes. Parameters and lines that
 //! PostgreSQL refuses are left out, as is a site that the cluster refuses, and the rest takes effect.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use howdah_config::Config;
@@ -47,7 +44,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
         tracing::warn!("{warning}");
     }
     let mut reloaded = Reloaded {
-        applied: reloadable_changes(&old, &new),
+        applied: old.changes_by_reload(&new),
         needs_howdah_restart: old.values.changes_that_need_a_restart(&new.values),
         needs_restart: Vec::new(),
         ignored: new.bootstrap.ignored_edits(&old.bootstrap, &postgres.state()),
@@ -57,23 +54,7 @@ async fn reload(context: &Context) -> Result<Reloaded, ReloadError> {
     reloaded.ignored.extend(unused.map(|name| {
         format!("{name}.conf in the data directory (write its lines in postgresql.{name})")
     }));
-    let mut config = (*old).clone();
-    config.values.reload(&new.values);
-    config.tags = new.tags;
-    config.proxy.allowlist = new.proxy.allowlist;
-    config.postgresql.parameters = new.postgresql.parameters;
-    config.postgresql.hooks = new.postgresql.hooks;
-    config.postgresql.pg_hba = new.postgresql.pg_hba;
-    config.postgresql.pg_ident = new.postgresql.pg_ident;
-    let roles = &mut config.postgresql.authentication;
-    let given = new.postgresql.authentication;
-    if roles.replication.username == given.replication.username {
-        roles.replication.password = given.replication.password;
-    }
-    if roles.rewind.username == given.rewind.username {
-        roles.rewind.password = given.rewind.password;
-    }
-    roles.monitoring = given.monitoring;
+    let config = old.reloaded(new);
     postgres.configuration.try_parameters_again();
     let reconfigure = |config: &Config| postgres.reconfigure(Arc::new(config.clone()));
     match reconfigure(&config).await {
@@ -115,45 +96,4 @@ fn ignored_changes(old: &Config, new: &Config, state: &howdah_core::ClusterState
             format!("{key} (the cluster's value overrides it; see `howdah edit-config`)")
         }))
         .collect()
-}
-
-/// The changed keys that do not require a restart of Howdah.
-fn reloadable_changes(old: &Config, new: &Config) -> Vec<String> {
-    let before = &old.postgresql.parameters;
-    let after = &new.postgresql.parameters;
-    let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    let mut keys: Vec<String> = names
-        .into_iter()
-        .filter(|name| before.get(*name) != after.get(*name))
-        .map(|name| format!("postgresql.parameters.{name}"))
-        .collect();
-    if old.proxy.allowlist != new.proxy.allowlist {
-        keys.push("proxy.allowlist".into());
-    }
-    if old.postgresql.pg_hba != new.postgresql.pg_hba {
-        keys.push("postgresql.pg_hba".into());
-    }
-    if old.postgresql.pg_ident != new.postgresql.pg_ident {
-        keys.push("postgresql.pg_ident".into());
-    }
-    let passwords = |config: &Config| {
-        let roles = &config.postgresql.authentication;
-        [("replication", roles.replication.clone()), ("rewind", roles.rewind.clone())]
-    };
-    for ((role, before), (_, after)) in passwords(old).into_iter().zip(passwords(new)) {
-        if before.username == after.username && before.password != after.password {
-            keys.push(format!("postgresql.authentication.{role}.password"));
-        }
-    }
-    if old.postgresql.authentication.monitoring != new.postgresql.authentication.monitoring {
-        keys.push("postgresql.authentication.monitoring".into());
-    }
-    let before = old.postgresql.hooks.all();
-    let after = new.postgresql.hooks.all();
-    let scripts: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
-    keys.extend(scripts.into_iter().filter(|key| before.get(*key) != after.get(*key)).cloned());
-    let tags: BTreeSet<&String> = old.tags.all.keys().chain(new.tags.all.keys()).collect();
-    let tags = tags.into_iter().filter(|tag| old.tags.all.get(*tag) != new.tags.all.get(*tag));
-    keys.extend(tags.map(|tag| format!("tags.{tag}")));
-    keys
 }

@@ -14,6 +14,7 @@ pub mod common;
 pub mod desired;
 mod explain;
 pub mod patroni;
+mod reload;
 pub mod schema;
 pub mod sections;
 mod separate_proxy;

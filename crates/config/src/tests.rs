@@ -87,6 +87,24 @@ fn changed_keys_that_need_a_restart_are_named() {
 }
 
 #[test]
+fn a_reload_puts_each_key_in_force_that_the_table_promises() {
+    let old = read_all_sections(&[]).unwrap();
+    let of_method = |key: &keys::Key| key.path.ends_with("create_replica_methods");
+    let reloadable = KEYS.iter().filter(|key| key.change_requires == keys::ChangeRequires::Reload);
+    for key in reloadable.filter(|key| !key.path.ends_with("_file") && !of_method(key)) {
+        let path = key.path.replace("NAME", "some.name");
+        let with_value = |value| read_all_sections(&[(keys::variable(&path), value)]).ok();
+        let examples =
+            ["/bin/true", "true", "7", "east", "10.0.0.0/8", "local all all peer", "a b c"];
+        let new = examples.into_iter().find_map(with_value).unwrap_or_else(|| panic!("{path}"));
+        assert_ne!(format!("{old:?}"), format!("{new:?}"), "{path}");
+        assert_eq!(format!("{:?}", old.reloaded(new.clone())), format!("{new:?}"), "{path}");
+        let changes = old.changes_by_reload(&new);
+        assert!(changes.iter().any(|name| path.starts_with(name)), "{path}: {changes:?}");
+    }
+}
+
+#[test]
 fn only_similar_names_are_suggested() {
     let known = ["listen", "connect_address", "data_dir", "bin_dir"];
     let found = ["lsiten", "datadir", "watchdog", "x"].map(|name| reader::nearest(name, &known));
