@@ -8,7 +8,7 @@ use howdah_testkit::situations::assert_golden;
 const INTRODUCTION: &str = "\
 # Problems
 
-<!-- Generated from crates/core/src/message/problem/table.rs. To update: UPDATE_GOLDENFILES=1 cargo nextest run -p howdah-core problems:: -->
+<!-- Generated from crates/core/src/message/problem/table/. To update: UPDATE_GOLDENFILES=1 cargo nextest run -p howdah-core problems:: -->
 
 A *problem* lasts until its cause is gone. `howdah doctor` prints each one with its remedy, errors first, and ends with
 exit code 1 if there is any. The [summary](monitoring.md#the-summary), the [web page](web-page.md) and

@@ -1,8 +1,9 @@
-//! Which problems are sent, which of them count as one, and how long they must have lasted or been gone.
+//! Which problems are sent, which of them count as one, and how long they must have lasted or been gone. The row
+//! of each problem says which of these rules apply to it.
 
 use std::time::Duration;
 
-use howdah_core::message::ProblemCode as Code;
+use howdah_core::message::{Announce, ProblemCode as Code};
 use howdah_core::report::{ClusterReport, ProblemReport};
 use howdah_core::status::{ClusterView, MemberState};
 use howdah_core::{Change, ChangeKind, ClusterState, MemberName, Operation, WallTime};
@@ -16,67 +17,14 @@ const HOLD: Duration = Duration::from_secs(20);
 const LONG_HOLD: Duration = Duration::from_secs(60);
 pub(super) const MAX_HOLD: Duration = Duration::from_secs(600);
 
-/// Whether the problem belongs to the cluster, although the leader reports it. It keeps its key when the leader changes.
-fn follows_leader(code: &Code) -> bool {
-    use Code::*;
-    matches!(
-        code,
-        NoSynchronousStandby
-            | SynchronousCommitOff
-            | CommitsWait
-            | BeatsUnanswered
-            | Wraparound
-            | WraparoundNear
-            | ReadOnlyDefault
-            | MonitoringRole
-            | PodsNotLabeled
-            | FileNotApplied
-            | SlotNotCreated
-            | LogicalSlotMissing
-            | NotArchiving
-            | ArchiveCommandFails
-            | ArchiveStalled
-            | ArchiveDelayed
-            | ArchiveGap
-            | BackupMissing
-            | SegmentMissing
-            | HistoryMissing
-            | HistoryDiffers
-            | NoGoodBackup
-            | VerificationFailed
-            | RestoreDrillFailed
-            | RestoreDrillSlow
-            | BackupFailed
-            | ExpiryFailed
-            | BackupOverdue
-            | KeyNotExported
-            | TokenExpires
-    )
-}
-
-/// The code in the key. Stages of the same problem share it.
-fn main_code(code: &Code) -> &Code {
-    use Code::*;
-    match code {
-        Stopped | Flapping => &Unreachable,
-        NotStreaming | NoWalArrives => &NotReplicating,
-        WalArrivesLate | ReplayDelayed => &ReplayBehind,
-        LockWaits => &ClientsBlocked,
-        NoConnectionLeft => &FewConnectionsLeft,
-        ArchiveStalled | ArchiveDelayed => &ArchiveCommandFails,
-        SlotBehind | SlotDelayed => &SlotRetainsWal,
-        WraparoundNear => &Wraparound,
-        other => other,
-    }
-}
-
 /// `CODE/MEMBER/SUBJECT`, without the empty parts at its end.
 pub(super) fn key(problem: &ProblemReport) -> String {
-    let member = problem.member.as_ref().filter(|_| !follows_leader(&problem.code));
-    let member = member.map_or("", MemberName::as_str);
-    format!("{}/{member}/{}", main_code(&problem.code), problem.subject)
-        .trim_end_matches('/')
-        .to_owned()
+    let member = match &problem.member {
+        Some(member) if !problem.code.is_announced(&Announce::PerCluster) => member.as_str(),
+        _ => "",
+    };
+    let key = format!("{}/{member}/{}", problem.code.main_code(), problem.subject);
+    key.trim_end_matches('/').to_owned()
 }
 
 /// The key for a member that is down, is cut off, or flaps.
@@ -84,41 +32,31 @@ pub(super) fn absence_key(member: &MemberName) -> String {
     format!("{}/{member}", Code::Unreachable)
 }
 
-/// Whether this follows from the absence of the member that has it, or has just been absent.
-pub(super) fn is_part_of_absence(code: &Code) -> bool {
-    matches!(main_code(code), Code::NotReplicating | Code::ReplayBehind)
-}
-
-/// Whether this follows from the absence of any member.
-pub(super) fn is_consequence(code: &Code) -> bool {
-    matches!(code, Code::NoCandidate | Code::NoSynchronousStandby | Code::BeatsUnanswered)
-}
-
-/// Some problems are not sent: another one says the same more precisely, an operator has asked for the state, or the
-/// notification could not be delivered anyway.
+/// Beside its row, the state of the cluster can say that a problem is intended, or that another one says it more precisely.
 pub(super) fn is_news(problem: &ProblemReport, report: &ClusterReport) -> bool {
-    use Code::*;
     let has = |code| report.problems.iter().any(|problem| problem.code == code);
     let member = problem.member.as_ref().and_then(|name| report.any_member(name.as_str()));
     match problem.code {
-        VotersMissing | NoMajority | NoRaftLeader | NotificationsFail => false,
-        Maintenance | MaintenanceRequested | Fenced | Copying | Restoring => false,
-        Unreachable | Stopped => !member.is_some_and(|member| member.fenced),
-        NotWritable => !(report.refuses_writes || has(CommitsWait) || has(Restoring)),
-        _ => true,
+        Code::Unreachable | Code::Stopped => !member.is_some_and(|member| member.fenced),
+        Code::NotWritable => {
+            !(report.refuses_writes || has(Code::CommitsWait) || has(Code::Restoring))
+        }
+        _ => !problem.code.is_announced(&Announce::Never),
     }
 }
 
 /// Whether a problem that is not reported now may exist nevertheless.
 pub(super) fn is_unknown(code: &Code, member: Option<&MemberName>, report: &ClusterReport) -> bool {
-    if follows_leader(code) || matches!(main_code(code), Code::NoCandidate | Code::NotReplicating) {
+    if code.is_announced(&Announce::PerCluster)
+        || code.is_announced(&Announce::UnknownWithoutLeader)
+    {
         return report.not_serving().is_some();
     }
     let member =
         member.and_then(|name| report.any_member(name.as_str())).filter(|member| !member.fenced);
     member.is_some_and(|member| {
         !member.state.is_up()
-            && (member.state == MemberState::Unreachable || *main_code(code) != Code::Unreachable)
+            && (member.state == MemberState::Unreachable || *code.main_code() != Code::Unreachable)
     })
 }
 
@@ -161,18 +99,13 @@ fn has_planned_work(state: &ClusterState, now: WallTime) -> bool {
 
 /// How long a problem must have lasted.
 pub(super) fn patience(problem: &ProblemReport, view: &ClusterView<'_>, now: WallTime) -> Duration {
-    use Code::*;
     let usual = view.state.settings.timings().notify_after;
-    let is_planned = match main_code(&problem.code) {
-        Unreachable => {
-            let status = problem.member.as_ref().and_then(|name| view.status_of(name));
-            status.is_some_and(|(status, _)| status.stopping)
-        }
-        NotReplicating | ReplayBehind | NoCandidate | NoSynchronousStandby | BeatsUnanswered
-        | PendingRestart | DifferentVersions | NewHowdah | NewPostgres | SlotNotCopied => {
-            has_planned_work(view.state, now)
-        }
-        _ => false,
+    let is_planned = if *problem.code.main_code() == Code::Unreachable {
+        let status = problem.member.as_ref().and_then(|name| view.status_of(name));
+        status.is_some_and(|(status, _)| status.stopping)
+    } else {
+        problem.code.is_announced(&Announce::LaterInPlannedWork)
+            && has_planned_work(view.state, now)
     };
     if is_planned { usual.max(PLANNED_PATIENCE) } else { usual }
 }
@@ -180,7 +113,7 @@ pub(super) fn patience(problem: &ProblemReport, view: &ClusterView<'_>, now: Wal
 /// How long a problem must have been gone. `returns` is how often it has returned soon after its reported end.
 pub(super) fn hold(code: &Code, returns: u32) -> Duration {
     let is_slow =
-        follows_leader(code) || matches!(main_code(code), Code::Unreachable | Code::SlotRetainsWal);
+        code.is_announced(&Announce::PerCluster) || code.is_announced(&Announce::EndsSlowly);
     let usual = if is_slow { LONG_HOLD } else { HOLD };
     MAX_HOLD.min(usual * 4_u32.pow(returns.min(3)))
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use howdah_core::cluster::command::RecordNotification;
 use howdah_core::cluster::history::journal::{NotifiedProblem, Severity};
 use howdah_core::level::V0_4_0;
-use howdah_core::message::ProblemCode;
+use howdah_core::message::{Announce, ProblemCode};
 use howdah_core::report::{ClusterReport, Level, ProblemReport};
 use howdah_core::status::ClusterView;
 use howdah_core::text::{clip, plain};
@@ -233,9 +233,9 @@ impl Problems {
                 .member
                 .as_ref()
                 .is_some_and(|name| absences.contains(&policy::absence_key(name)));
-            let is_covered = is_own && policy::is_part_of_absence(&problem.code)
+            let is_covered = is_own && problem.code.is_announced(&Announce::WithOwnAbsence)
                 || !absences.is_empty()
-                    && policy::is_consequence(&problem.code)
+                    && problem.code.is_announced(&Announce::WithAnyAbsence)
                     && is_named(problem);
             !is_covered || open.contains_key(key)
         });

@@ -26,7 +26,7 @@ mod upgrade;
 
 use crate::cluster::history::event::Quorum;
 use crate::text::{list, standbys};
-pub use problem::{DEFINITIONS, Definition, ProblemCode, SeverityRule};
+pub use problem::{Announce, DEFINITIONS, Definition, ProblemCode, SeverityRule};
 pub(crate) use problem::{Description, describe};
 pub(crate) use procedure::steps_in_progress;
 pub(crate) use standby_cluster::for_standby_leader;

@@ -14,9 +14,9 @@ use crate::status::problem::{
 /// Turns the rows of the table into the enum `ProblemCode`, the list `DEFINITIONS`, and the function `describe`. The
 /// rows form one `match`, so the build fails if a problem has no row.
 macro_rules! problems {
-    ($member:ident; $($section:literal {$(
+    ([] $($section:literal, $member:ident {$(
         $(#[doc = $meaning:literal])*
-        $variant:ident = $code:literal, $severity:ident, $pattern:pat => {
+        $variant:ident = $code:literal, $severity:ident, [$($announce:expr),+], $pattern:pat => {
             $(let $name:ident = $value:expr;)*
             $what:literal,
             $remedy:literal
@@ -37,8 +37,22 @@ macro_rules! problems {
             remedy: $remedy,
         },)*)*];
 
-        pub(crate) fn describe(problem: &Problem, $member: &str) -> Description {
+        impl ProblemCode {
+            /// The column of its row. A code of a later version has no row.
+            pub(super) fn announcement(&self) -> &'static [Announce] {
+                use Announce::*;
+                use ProblemCode::*;
+                match self {
+                    $($($variant => const { &[$($announce),+] },)*)*
+                    Other(_) => &[PerMember],
+                }
+            }
+        }
+
+        pub(crate) fn describe(problem: &Problem, member: &str) -> Description {
             match problem {$($($pattern => {
+                #[allow(unused_variables, reason = "only some rows name the member")]
+                let $member = member;
                 $(let $name = $value;)*
                 Description {
                     code: ProblemCode::$variant,
@@ -48,15 +62,17 @@ macro_rules! problems {
                 }
             })*)*
                 Problem::InStore { name, destination, problem, is_covered } => {
-                    describe(&Problem::Backup(problem.clone()), $member).in_store(*name, destination, *is_covered)
+                    describe(&Problem::Backup(problem.clone()), member).in_store(*name, destination, *is_covered)
                 }
             }
         }
     };
 }
 
+mod announce;
 mod table;
 
+pub use announce::Announce;
 pub(crate) use table::describe;
 pub use table::{DEFINITIONS, ProblemCode};
 

@@ -1,4 +1,4 @@
-//! Problems: conditions that last, and that an operator should know about. `message/problem/table.rs` defines the code,
+//! Problems: conditions that last, and that an operator should know about. `message/problem/table/` defines the code,
 //! the severity, the meaning and the remedy of each one.
 
 mod details;
