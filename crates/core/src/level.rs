@@ -3,6 +3,13 @@
 //! Each member reports [`FEATURE_LEVEL`], and the cluster uses the lowest level of its members,
 //! `ClusterState::feature_level`. A new command, a new variant of an enum that a command can contain, and a changed rule
 //! in `apply` get the level of the next release. `tests/released.rs` checks that nothing is added to a released level.
+//!
+//! Conditions on a level are not removed when a release becomes old:
+//!
+//! - Those in `cluster`, and the texts in `cluster/history/format1.rs`, are permanent. A stored log has entries of the level at
+//!   which they were written. Members replay it from different snapshots, and must all get the same state.
+//! - All others, and the reader of the store of 0.1.0, serve members that still run an older version. They stay for as long as
+//!   docs/upgrade.md promises a rolling upgrade from each version. One stopped member can keep the level low for any time.
 
 pub const V0_1_0: u32 = 1;
 /// Adds typed facts instead of sentences, changes of the settings, schedules, backups and incidents.

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use super::election::protection::Protection;
 use crate::cluster::apply::Entry;
-use crate::cluster::backup::Backups;
 use crate::cluster::membership::MembershipRefusal;
 use crate::cluster::succession::{Founder, LastEntry, Succession};
 use crate::cluster::sync::Standby;
@@ -308,7 +307,8 @@ impl ClusterState {
     #[must_use]
     pub fn for_other_data(&self, group: &NewGroup) -> Self {
         let old = self.successor(group, group.now.max(self.last_renewal.unwrap_or_default()), true);
-        let Backups { key, key_exported, .. } = old.backups;
+        let new = Self::default();
+        // Each field is listed, so that the compiler asks for a decision about a new one.
         let mut state = Self {
             cluster_id: old.cluster_id,
             scope: old.scope,
@@ -323,12 +323,38 @@ impl ClusterState {
             recovery: old.recovery.map(|recovery| Recovery { archive: group.id, ..recovery }),
             tombstones: old.tombstones,
             overruled: old.overruled,
-            backups: Backups { key, key_exported, ..Backups::default() },
+            backups: old.backups.for_other_data(),
             tokens: old.tokens,
             revoked_viewers: old.revoked_viewers,
             audits: old.audits,
             events: old.events,
-            ..Self::default()
+
+            // These describe the old data and its leaders.
+            own_hba_replaces: new.own_hba_replaces,
+            last_renewal: new.last_renewal,
+            bootstrap: new.bootstrap,
+            promotion: new.promotion,
+            leader: new.leader,
+            election: new.election,
+            timelines: new.timelines,
+            sync: new.sync,
+            acknowledged: new.acknowledged,
+            foreign_data_since: new.foreign_data_since,
+            upgrades: new.upgrades,
+            changes: new.changes,
+            could_not_serve: new.could_not_serve,
+            journal: new.journal,
+
+            // These were requested for the old data.
+            switchover: new.switchover,
+            transfer: new.transfer,
+            failover: new.failover,
+            schedule: new.schedule,
+            sequence: new.sequence,
+            applying: new.applying,
+            pause_wanted: new.pause_wanted,
+            fenced: new.fenced,
+            requested: new.requested,
         };
         // The other data has its own slots.
         state.settings_history.slots_since.clear();

@@ -41,6 +41,22 @@ pub struct Backups {
 }
 
 impl Backups {
+    /// Other data gets new archives, but the operator has exported the key, and keeps it.
+    pub(crate) fn for_other_data(self) -> Self {
+        let new = Self::default();
+        Self {
+            key: self.key,
+            key_exported: self.key_exported,
+            archive: new.archive,
+            other_archive: new.other_archive,
+            foreign_timeline: new.foreign_timeline,
+            begun: new.begun,
+            running: new.running,
+            results: new.results,
+            restoring: new.restoring,
+        }
+    }
+
     /// The running task, if it is a restore.
     pub fn restore(&self) -> Option<&Run> {
         if self.restoring.is_some() { self.running.as_ref() } else { None }
