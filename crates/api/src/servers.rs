@@ -59,14 +59,14 @@ pub async fn serve(
         .register_encoded_file_descriptor_set(howdah_rpc::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    let for_operators =
-        Routes::new(ControlServer::new(ControlService(node.clone(), postgres.clone())))
-            .add_service(health)
-            .add_service(reflection);
+    let member = howdah_operations::local::Local { node: node.clone(), postgres };
+    let for_operators = Routes::new(ControlServer::new(ControlService { local: member.clone() }))
+        .add_service(health)
+        .add_service(reflection);
     let for_all = for_operators
         .clone()
         .add_service(node.log.service())
-        .add_service(PeerServer::new(PeerService(node.clone(), postgres.clone())));
+        .add_service(PeerServer::new(PeerService { local: member }));
     let tokens: Arc<dyn Tokens> = Arc::new(TokenStore(node.clone()));
     let auth_layer = AuthLayer::new(tokens.clone());
     let input = (port, node.access.clone(), tokens, auth_layer.clone(), for_all);

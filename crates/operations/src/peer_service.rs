@@ -1,13 +1,11 @@
 //! `howdah.peer.v1`, the API for other members: this member's status, and commands for it.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::{MemberName, Timeline, WallTime, level};
-use howdah_node::{LocalCommand, NodeHandle, clock};
+use howdah_node::{LocalCommand, clock};
 use howdah_postgres::actions::fetch_wal::{self, Piece};
-use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Caller;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
@@ -22,6 +20,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
+
+use crate::local::Local;
 
 /// No member has a longer name.
 const MAX_NAME_BYTES: usize = 63;
@@ -41,20 +41,23 @@ fn parts_of(file: tokio::io::Take<tokio::fs::File>) -> FileParts {
 }
 
 #[derive(Clone)]
-pub struct PeerService(pub Arc<NodeHandle>, pub Option<Arc<LocalPostgres>>);
+pub struct PeerService {
+    pub local: Local,
+}
 
 impl PeerService {
     /// Rejects a request that was sent to the wrong member, for example because of a wrong address.
     fn check_target(&self, scope: &str, member: &str) -> Result<(), Status> {
         self.check_cluster(scope)?;
-        if member == self.0.me.0 {
+        if member == self.local.node.me.0 {
             return Ok(());
         }
-        Err(ErrorReason::OtherMember.status(format!("this is member {}, not {member}", self.0.me)))
+        Err(ErrorReason::OtherMember
+            .status(format!("this is member {}, not {member}", self.local.node.me)))
     }
 
     fn check_cluster(&self, scope: &str) -> Result<(), Status> {
-        let own = &self.0.config.scope;
+        let own = &self.local.node.config.scope;
         if scope == own {
             return Ok(());
         }
@@ -69,7 +72,7 @@ impl Peer for PeerService {
     async fn watch(&self, request: Request<WatchRequest>) -> Answer<Self::WatchStream> {
         let from = request.extensions().get::<Caller>().and_then(|caller| caller.from);
         let request = request.into_inner();
-        let node = self.0.clone();
+        let node = self.local.node.clone();
         self.check_cluster(&request.scope)?;
         let mut messages = StatusSender::new(&request);
         if let Some(from) = from.filter(|_| request.member.len() <= MAX_NAME_BYTES) {
@@ -102,22 +105,22 @@ impl Peer for PeerService {
 
     async fn reinit(&self, request: Request<ReinitRequest>) -> Answer<ReinitResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
-        Ok(Response::new(self.0.commands.send(LocalCommand::Reinit).await.into()))
+        Ok(Response::new(self.local.node.commands.send(LocalCommand::Reinit).await.into()))
     }
 
     async fn restart(&self, request: Request<RestartRequest>) -> Answer<RestartResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
-        Ok(Response::new(self.0.commands.send(LocalCommand::Restart).await.into()))
+        Ok(Response::new(self.local.node.commands.send(LocalCommand::Restart).await.into()))
     }
 
     async fn fail_for_drill(&self, request: Request<RestartRequest>) -> Answer<RestartResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
-        Ok(Response::new(self.0.commands.send(LocalCommand::FailForDrill).await.into()))
+        Ok(Response::new(self.local.node.commands.send(LocalCommand::FailForDrill).await.into()))
     }
 
     async fn restart_agent(&self, request: Request<RestartRequest>) -> Answer<TaskResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
-        Ok(Response::new(self.0.commands.task(LocalCommand::RestartAgent).await.into()))
+        Ok(Response::new(self.local.node.commands.task(LocalCommand::RestartAgent).await.into()))
     }
 
     async fn provision(&self, request: Request<ProvisionRequest>) -> Answer<TaskResponse> {
@@ -125,7 +128,7 @@ impl Peer for PeerService {
         self.check_target(&scope, &member)?;
         let objects = crate::commands::provision::decode(&objects)?;
         let command = |result| LocalCommand::Provision { objects, dry_run, result };
-        Ok(Response::new(self.0.commands.task(command).await.into()))
+        Ok(Response::new(self.local.node.commands.task(command).await.into()))
     }
 
     async fn blocking_queries(
@@ -133,8 +136,9 @@ impl Peer for PeerService {
         request: Request<RestartRequest>,
     ) -> Answer<BlockingQueriesResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
-        let queries =
-            crate::queries::overview::own_queries(self.1.as_deref()).into_iter().collect();
+        let queries = crate::queries::overview::own_queries(self.local.postgres.as_deref())
+            .into_iter()
+            .collect();
         Ok(Response::new(BlockingQueriesResponse { queries }))
     }
 
@@ -144,7 +148,7 @@ impl Peer for PeerService {
         self.check_target(&scope, &member)?;
         let transaction = (pid, WallTime(began_ms));
         let result = crate::commands::end_session::on_this_member(
-            self.1.as_deref(),
+            self.local.postgres.as_deref(),
             transaction,
             only_statement,
         );
@@ -159,7 +163,7 @@ impl Peer for PeerService {
         self.check_target(&scope, &member)?;
         let question = serde_json::from_slice(&question)
             .map_err(|why| Status::invalid_argument(why.to_string()))?;
-        let local = crate::local::Local { node: self.0.clone(), postgres: self.1.clone() };
+        let local = Local { node: self.local.node.clone(), postgres: self.local.postgres.clone() };
         Ok(Response::new(
             match Box::pin(crate::commands::upgrade::questions::answer(&local, question)).await {
                 Ok(answer) => CheckUpgradeResponse { answer, error: String::new() },
@@ -176,7 +180,7 @@ impl Peer for PeerService {
     ) -> Answer<Self::FetchUpgradeStream> {
         let FetchUpgradeRequest { scope, member, id } = request.into_inner();
         self.check_target(&scope, &member)?;
-        let path = howdah_postgres::upgrade::bundle_file(self.0.data_dir(), id)
+        let path = howdah_postgres::upgrade::bundle_file(self.local.node.data_dir(), id)
             .map_err(|why| Status::not_found(why.to_string()))?;
         Ok(Response::new(parts_of(tokio::fs::File::open(path).await?.take(u64::MAX))))
     }
@@ -187,7 +191,11 @@ impl Peer for PeerService {
         let FetchWalRequest { scope, member, data_id, timeline, start_lsn, end_lsn } =
             request.into_inner();
         self.check_target(&scope, &member)?;
-        let postgres = self.1.as_ref().filter(|_| self.0.statuses.own().data_id.0 == data_id);
+        let postgres = self
+            .local
+            .postgres
+            .as_ref()
+            .filter(|_| self.local.node.statuses.own().data_id.0 == data_id);
         let postgres =
             postgres.ok_or_else(|| Status::failed_precondition("its data was replaced"))?;
         let piece = Piece {
@@ -200,6 +208,6 @@ impl Peer for PeerService {
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
-        Ok(Response::new(self.0.commands.reload().await.into()))
+        Ok(Response::new(self.local.node.commands.reload().await.into()))
     }
 }

@@ -38,11 +38,13 @@ impl Worker {
             if let Ok(backups) = &backups {
                 self.report(Detector::DamagedPages, self.damaged_pages(backups));
             }
-            // The leader reports that it cannot archive.
-            let is_reported = has_failed && self.node.with_view(own_epoch).is_none();
+            // Report only the second failure in a row, and not on the leader, whose archiver reports it.
+            let must_report = has_failed && self.node.with_view(own_epoch).is_none();
             has_failed = backups.is_err();
-            let failure = backups.err().filter(|_| is_reported);
-            let problem = failure.map(|why| BackupProblem::StoreUnusable(Diagnostic(why.0)));
+            let problem = match backups {
+                Err(why) if must_report => Some(BackupProblem::StoreUnusable(Diagnostic(why.0))),
+                _ => None,
+            };
             self.report(Detector::BackupStore, problem);
             self.pause(if has_failed { RETRY } else { INTERVAL }, (occasions, seen)).await;
         }

@@ -205,7 +205,7 @@ async fn carry_out(global: &Global, args: &FileArgs, new: NewMember) -> Result<F
     if !args.install {
         return Ok(new.view);
     }
-    // They can explain why the check fails.
+    // Print the warnings first, because they may explain a failure of the remote check.
     new.view.warnings.iter().for_each(|warning| output::warn(warning));
     let machine = [new.installation];
     remote::check(&machine, Purpose::NewMachine)?;

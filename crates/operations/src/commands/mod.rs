@@ -32,13 +32,10 @@ pub mod upgrade;
 mod viewers;
 
 use std::pin::Pin;
-use std::sync::Arc;
 
 use howdah_core::cluster::operation::{OperationError, Success};
 use howdah_core::forecast::Check;
 use howdah_core::{Epoch, MemberName, WallTime};
-use howdah_node::NodeHandle;
-use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::control_server::Control;
 use howdah_rpc::control::*;
@@ -57,28 +54,25 @@ type Answer<T> = Result<Response<T>, Status>;
 type Streaming<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 type Steps = Streaming<Progress>;
 
-/// A witness has no PostgreSQL.
 #[derive(Clone)]
-pub struct ControlService(pub Arc<NodeHandle>, pub Option<Arc<LocalPostgres>>);
+pub struct ControlService {
+    pub local: Local,
+}
 
 impl ControlService {
-    fn local(&self) -> Local {
-        Local { node: self.0.clone(), postgres: self.1.clone() }
-    }
-
     /// Starts the operation that `create` makes of the request, and responds with its progress.
     fn start<R, P>(&self, request: Request<R>, create: impl FnOnce(R) -> P) -> Answer<Steps>
     where
         P: Perform<Done = Success, Error = OperationError>,
     {
         let caller = Caller::from_request(&request);
-        let progress = runner::start(&self.0, &caller, create(request.into_inner()));
+        let progress = runner::start(&self.local.node, &caller, create(request.into_inner()));
         streaming(ReceiverStream::new(progress))
     }
 
     /// Carries out a request that is an operation with a single response.
     async fn run<P: Perform>(&self, request: Request<P>) -> Result<P::Done, P::Error> {
-        runner::run(&self.0, &Caller::from_request(&request), request.into_inner()).await
+        runner::run(&self.local.node, &Caller::from_request(&request), request.into_inner()).await
     }
 }
 
@@ -105,35 +99,37 @@ fn dry_run(checks: Vec<Check>) -> Answer<Steps> {
 impl Control for ControlService {
     type StatusStream = Streaming<ClusterStatus>;
     async fn status(&self, request: Request<StatusRequest>) -> Answer<Self::StatusStream> {
-        streaming(queries::reports(self.0.clone(), request.into_inner().watch))
+        streaming(queries::reports(self.local.node.clone(), request.into_inner().watch))
     }
 
     type EventsStream = Streaming<Event>;
     async fn events(&self, request: Request<EventsRequest>) -> Answer<Self::EventsStream> {
-        streaming(queries::events(&self.0, request.into_inner().follow))
+        streaming(queries::events(&self.local.node, request.into_inner().follow))
     }
 
     async fn routes(&self, request: Request<RoutesRequest>) -> Answer<RoutesResponse> {
         let from =
             request.extensions().get::<howdah_rpc::access::Caller>().and_then(|caller| caller.from);
-        Ok(Response::new(queries::routes::answer(&self.0, request.into_inner(), from).await))
+        Ok(Response::new(
+            queries::routes::answer(&self.local.node, request.into_inner(), from).await,
+        ))
     }
 
     async fn history(&self, _: Request<HistoryRequest>) -> Answer<HistoryResponse> {
-        Ok(Response::new(queries::history(&self.0.state())))
+        Ok(Response::new(queries::history(&self.local.node.state())))
     }
 
     async fn overview(&self, request: Request<OverviewRequest>) -> Answer<OverviewResponse> {
         let caller = Caller::from_request(&request);
         let OverviewRequest { epoch, with_queries } = request.into_inner();
         as_json(serde_json::to_string(
-            &queries::overview::answer(&self.local(), &caller, Epoch(epoch), with_queries).await,
+            &queries::overview::answer(&self.local, &caller, Epoch(epoch), with_queries).await,
         ))
     }
 
     async fn describe_action(&self, request: Request<ActionRequest>) -> Answer<OverviewResponse> {
         as_json(serde_json::to_string(
-            &Action::requested(request.get_ref())?.propose(&self.local()).await,
+            &Action::requested(request.get_ref())?.propose(&self.local).await,
         ))
     }
 
@@ -141,46 +137,46 @@ impl Control for ControlService {
     async fn run_action(&self, request: Request<ActionRequest>) -> Answer<Steps> {
         streaming(
             Action::requested(request.get_ref())?
-                .run(&self.local(), &Caller::from_request(&request))
+                .run(&self.local, &Caller::from_request(&request))
                 .await,
         )
     }
 
     async fn logs(&self, _: Request<LogsRequest>) -> Answer<LogsResponse> {
-        crate::logs::answer(&self.0).await.map(Response::new)
+        crate::logs::answer(&self.local.node).await.map(Response::new)
     }
 
     type DrillStream = Steps;
     async fn drill(&self, request: Request<DrillRequest>) -> Answer<Steps> {
-        let drill = drill::RunDrill::requested(request.get_ref(), self.1.clone())?;
+        let drill = drill::RunDrill::requested(request.get_ref(), self.local.postgres.clone())?;
         if request.get_ref().dry_run {
-            return dry_run(self.0.with_view(|view| drill.checks(view)));
+            return dry_run(self.local.node.with_view(|view| drill.checks(view)));
         }
         self.start(request, |_| drill)
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Answer<ExplainResponse> {
         let epoch = Epoch(request.into_inner().epoch);
-        self.0.with_view(|view| queries::explain(view, epoch)).map(Response::new)
+        self.local.node.with_view(|view| queries::explain(view, epoch)).map(Response::new)
     }
 
     async fn lost(&self, _: Request<LostRequest>) -> Answer<LostResponse> {
-        queries::lost::answer(&self.0).await.map(Response::new)
+        queries::lost::answer(&self.local.node).await.map(Response::new)
     }
 
     async fn log(&self, _: Request<LogRequest>) -> Answer<LogResponse> {
-        queries::log(&self.0).map(Response::new)
+        queries::log(&self.local.node).map(Response::new)
     }
 
     async fn audit(&self, _: Request<AuditRequest>) -> Answer<AuditResponse> {
-        let entries = self.0.state().audits.iter().map(AuditEntry::from).collect();
+        let entries = self.local.node.state().audits.iter().map(AuditEntry::from).collect();
         Ok(Response::new(AuditResponse { entries }))
     }
 
     type SwitchoverStream = Steps;
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> Answer<Steps> {
         if request.get_ref().dry_run {
-            return dry_run(switchover::checks(&self.0, request.get_ref()).0);
+            return dry_run(switchover::checks(&self.local.node, request.get_ref()).0);
         }
         self.start(request, |request| request)
     }
@@ -188,7 +184,9 @@ impl Control for ControlService {
     type FailoverStream = Steps;
     async fn failover(&self, request: Request<FailoverRequest>) -> Answer<Steps> {
         if request.get_ref().dry_run {
-            return dry_run(self.0.with_view(|view| failover::checks(view, request.get_ref()).0));
+            return dry_run(
+                self.local.node.with_view(|view| failover::checks(view, request.get_ref()).0),
+            );
         }
         self.start(request, |request| request)
     }
@@ -222,14 +220,14 @@ impl Control for ControlService {
             ));
         }
         self.start(request, |request| {
-            schedule::Add::new(&self.0.state(), WallTime(request.at_ms), operation)
+            schedule::Add::new(&self.local.node.state(), WallTime(request.at_ms), operation)
         })
     }
 
     type FlushStream = Steps;
     async fn flush(&self, request: Request<FlushRequest>) -> Answer<Steps> {
         self.start(request, |request| {
-            schedule::Cancel::new(&self.0.state(), named(&request.restart_of))
+            schedule::Cancel::new(&self.local.node.state(), named(&request.restart_of))
         })
     }
 
@@ -271,7 +269,7 @@ impl Control for ControlService {
     }
 
     async fn list_tokens(&self, _: Request<ListTokensRequest>) -> Answer<ListTokensResponse> {
-        Ok(Response::new(tokens::list(&self.0.state())))
+        Ok(Response::new(tokens::list(&self.local.node.state())))
     }
 
     async fn revoke_viewer(
@@ -287,7 +285,7 @@ impl Control for ControlService {
         &self,
         request: Request<ViewerCertificate>,
     ) -> Answer<ViewerCertificate> {
-        viewers::renew(&self.0, &Caller::from_request(&request), request.into_inner().pem)
+        viewers::renew(&self.local.node, &Caller::from_request(&request), request.into_inner().pem)
             .await
             .map(Response::new)
     }
@@ -307,7 +305,7 @@ impl Control for ControlService {
     }
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
-        Ok(Response::new(settings::current(&self.0, &Caller::from_request(&request))))
+        Ok(Response::new(settings::current(&self.local.node, &Caller::from_request(&request))))
     }
 
     async fn edit_config(&self, request: Request<EditConfigRequest>) -> Answer<EditConfigResponse> {
@@ -318,35 +316,42 @@ impl Control for ControlService {
         &self,
         request: Request<ConfigHistoryRequest>,
     ) -> Answer<ConfigHistoryResponse> {
-        Ok(Response::new(settings::history(&self.0.state(), &Caller::from_request(&request))))
+        Ok(Response::new(settings::history(
+            &self.local.node.state(),
+            &Caller::from_request(&request),
+        )))
     }
 
     async fn backups(&self, request: Request<BackupsRequest>) -> Answer<BackupsResponse> {
-        Box::pin(backups::list(&self.0, request.into_inner().tasks_only)).await.map(Response::new)
+        Box::pin(backups::list(&self.local.node, request.into_inner().tasks_only))
+            .await
+            .map(Response::new)
     }
 
     async fn start_backup_task(
         &self,
         request: Request<StartBackupTaskRequest>,
     ) -> Answer<BackupTask> {
-        let task = backups::BeginTask::requested(&self.0, request.get_ref())?;
-        backups::run(&self.0, &Caller::from_request(&request), task).await.map(Response::new)
+        let task = backups::BeginTask::requested(&self.local.node, request.get_ref())?;
+        backups::run(&self.local.node, &Caller::from_request(&request), task)
+            .await
+            .map(Response::new)
     }
 
     async fn restore(&self, request: Request<RestoreRequest>) -> Answer<RestoreResponse> {
         let caller = Caller::from_request(&request);
-        restore::answer(&self.0, &caller, request.into_inner()).await.map(Response::new)
+        restore::answer(&self.local.node, &caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn backup_key(&self, request: Request<BackupKeyRequest>) -> Answer<BackupKeyResponse> {
-        backups::key(&self.0, &Caller::from_request(&request)).await.map(Response::new)
+        backups::key(&self.local.node, &Caller::from_request(&request)).await.map(Response::new)
     }
 
     async fn backup_section(
         &self,
         _: Request<BackupSectionRequest>,
     ) -> Answer<BackupSectionResponse> {
-        let common = howdah_config::common::document(&self.0.configured().file)
+        let common = howdah_config::common::document(&self.local.node.configured().file)
             .map_err(|why| ErrorReason::Refused.status(why.to_string()))?;
         Ok(Response::new(BackupSectionResponse {
             json: common["backup"].to_string(),
@@ -357,16 +362,16 @@ impl Control for ControlService {
     type AddMemberStream = Steps;
     async fn add_member(&self, request: Request<MemberRequest>) -> Answer<Steps> {
         if request.get_ref().dry_run {
-            return dry_run(self.0.with_view(|view| vec![view.has_majority()]));
+            return dry_run(self.local.node.with_view(|view| vec![view.has_majority()]));
         }
         self.start(request, |request| members::Add(MemberName(request.member)))
     }
 
     type RemoveMemberStream = Steps;
     async fn remove_member(&self, request: Request<MemberRequest>) -> Answer<Steps> {
-        let removal = members::Remove::new(&self.0, &request.get_ref().member);
+        let removal = members::Remove::new(&self.local.node, &request.get_ref().member);
         if request.get_ref().dry_run {
-            return dry_run(self.0.with_view(|view| removal.checks(view)));
+            return dry_run(self.local.node.with_view(|view| removal.checks(view)));
         }
         self.start(request, |_| removal)
     }
@@ -378,7 +383,7 @@ impl Control for ControlService {
     type RestartAgentStream = Steps;
     async fn restart_agent(&self, request: Request<MemberRequest>) -> Answer<Steps> {
         if request.get_ref().dry_run {
-            return dry_run(self.0.with_view(|view| vec![view.has_majority()]));
+            return dry_run(self.local.node.with_view(|view| vec![view.has_majority()]));
         }
         self.start(request, |request| restart_agent::RestartAgent(MemberName(request.member)))
     }
@@ -404,14 +409,14 @@ impl Control for ControlService {
 
     async fn upgrade(&self, request: Request<UpgradeRequest>) -> Answer<Steps> {
         streaming(upgrade::start(
-            self.local(),
+            self.local.clone(),
             &Caller::from_request(&request),
             request.into_inner(),
         )?)
     }
 
     async fn objects(&self, _: Request<ObjectsRequest>) -> Answer<ObjectsResponse> {
-        provision::export(&self.local()).await.map(Response::new)
+        provision::export(&self.local).await.map(Response::new)
     }
 
     async fn provision(&self, request: Request<ProvisionRequest>) -> Answer<ProvisionResponse> {

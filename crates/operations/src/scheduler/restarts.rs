@@ -34,10 +34,10 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
         let conditions = RestartConditions { role, pending: *pending, version_below };
         let unmet = match report.member(entry.member.as_str()) {
             None => Some(OperationError::NoSuchMember { member: entry.member.0.clone() }),
-            Some(it) => conditions
-                .unmet(it)
-                .filter(|_| it.can_restart())
-                .map(OperationError::RestartCondition),
+            Some(member) if member.can_restart() => {
+                conditions.unmet(member).map(OperationError::RestartCondition)
+            }
+            Some(_) => None,
         };
         match unmet {
             Some(why) => _ = perform(node, Skipped { operation: entry.operation(), why }).await,
@@ -90,7 +90,9 @@ async fn run_in_cluster(
     node: &Arc<NodeHandle>,
     sequence: &Sequence,
 ) -> Option<(usize, MemberName)> {
-    perform(node, Begin(sequence.clone())).await.then_some(())?;
+    if !perform(node, Begin(sequence.clone())).await {
+        return None;
+    }
     let when_ended = |view: &ClusterView<'_>| {
         let own = view.state.sequence.as_ref().filter(|found| found.id == sequence.id);
         own.is_none_or(|own| own.position().is_none()).then(|| own.cloned())

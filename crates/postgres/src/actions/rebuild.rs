@@ -28,6 +28,7 @@ use super::start::{self, isolation};
 use super::{stop, until_epoch_ends};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::local::start::{StartAs, StartOptions};
 
 /// At most this much diverged WAL is saved.
 const LOST_WAL_BYTES_MAX: u64 = 1 << 30;
@@ -309,7 +310,14 @@ async fn stop_cleanly(postgres: &LocalPostgres) -> Result<(), RequestError> {
         let (end, _) = postgres.data.disk_end(&control).await?;
         // The replay must reach the end now, even on a standby that is delayed on purpose.
         let pid = postgres
-            .start(None, false, (isolation(), Access::Local), &["--recovery_min_apply_delay=0"])
+            .start(
+                StartAs::Standby { holds_lease: false },
+                StartOptions {
+                    role_settings: isolation(),
+                    access: Access::Local,
+                    more_args: &["--recovery_min_apply_delay=0"],
+                },
+            )
             .await?;
         let has_replayed =
             |seen: &ServerStatus| seen.in_recovery && seen.replayed.max(seen.received) >= end.lsn;

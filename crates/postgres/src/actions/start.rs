@@ -15,6 +15,7 @@ use howdah_pgdata::wal::kept_wal::{self, Needed};
 use super::{follow, torn_record, until_epoch_ends};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::local::start::{StartAs, StartOptions};
 
 /// How often a starting server is checked for WAL that it cannot get.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,9 +35,11 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
         tracing::warn!(%why, "cannot check the WAL for an incomplete record");
     }
     let Some(upstream) = start.upstream else {
-        let pid = postgres
-            .start(primary_epoch, start.holds_lease, (isolation(), start.access), &[])
-            .await?;
+        let role = primary_epoch
+            .map_or(StartAs::Standby { holds_lease: start.holds_lease }, StartAs::Primary);
+        let options =
+            StartOptions { role_settings: isolation(), access: start.access, more_args: &[] };
+        let pid = postgres.start(role, options).await?;
         wait_for_start(postgres, pid, primary_epoch.is_none()).await?;
         if primary_epoch.is_some() {
             // The guard removed standby.signal for this start. The server has started, so the file
@@ -46,9 +49,9 @@ pub async fn start(postgres: &LocalPostgres, start: Start) -> Result<Answer, Req
         return Ok(Answer::Started { pid });
     };
     let required = required_wal(postgres).await?;
-    let pid = postgres
-        .start(None, start.holds_lease, (follow::settings(postgres, &upstream)?, start.access), &[])
-        .await?;
+    let role_settings = follow::settings(postgres, &upstream)?;
+    let options = StartOptions { role_settings, access: start.access, more_args: &[] };
+    let pid = postgres.start(StartAs::Standby { holds_lease: start.holds_lease }, options).await?;
     let wal_unavailable = async {
         match &required {
             Some(required) => until_wal_unavailable(postgres, required, &upstream.leader).await,

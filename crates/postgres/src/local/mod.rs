@@ -13,7 +13,7 @@
 pub mod first_contents;
 mod first_start;
 mod inspect;
-mod start;
+pub(crate) mod start;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -30,17 +30,41 @@ const PROBE_LIMIT: Duration = Duration::from_secs(5);
 /// A start may take any time, but fails if it makes no progress for this long.
 const IDLE_LIMIT: Duration = Duration::from_secs(60);
 
+#[derive(Clone, Copy)]
+pub(crate) enum StartAs {
+    /// Read-write, under the lease of this epoch.
+    Primary(Epoch),
+    Standby {
+        holds_lease: bool,
+    },
+}
+
+impl StartAs {
+    /// The epoch for which the guard must permit writes.
+    fn authority(self) -> Option<Epoch> {
+        match self {
+            Self::Primary(epoch) => Some(epoch),
+            Self::Standby { .. } => None,
+        }
+    }
+}
+
+pub(crate) struct StartOptions<'a> {
+    pub role_settings: Dynamic,
+    pub access: Access,
+    /// Further arguments for the postmaster.
+    pub more_args: &'a [&'a str],
+}
+
 impl LocalPostgres {
-    /// Starts the server, and returns the postmaster. With `authority`, the server is read-write under the lease of this
-    /// epoch; otherwise, it is a standby. Unless this member holds the lease, the guard's deadline is removed, because the
-    /// guard would kill the standby at the deadline. `more_args` are passed to the postmaster.
+    /// Starts the server, and returns the postmaster.
     pub(crate) async fn start(
         &self,
-        authority: Option<Epoch>,
-        holds_lease: bool,
-        (role_settings, access): (Dynamic, Access),
-        more_args: &[&str],
+        role: StartAs,
+        options: StartOptions<'_>,
     ) -> Result<i32, RequestError> {
+        let StartOptions { role_settings, access, more_args } = options;
+        let authority = role.authority();
         let data_dir = self.data_dir();
         if Marker::Rewinding.is_set(&data_dir)? {
             let text = "cannot start PostgreSQL: a rewind of the data directory is unfinished";
@@ -54,9 +78,11 @@ impl LocalPostgres {
         // An operator who followed this problem's remedy from now on would stop Howdah's own server.
         self.context.problems.set(Detector::UnguardedServer, None);
         prepare_directory(&data_dir)?;
-        if authority.is_none() {
-            let armed = self.server.guard_status().await?.armed;
-            if let Some(armed) = armed.filter(|_| !holds_lease) {
+        if let StartAs::Standby { holds_lease } = role {
+            // Without the lease, nothing extends an old deadline, and the guard would kill the standby at it.
+            if let Some(armed) = self.server.guard_status().await?.armed
+                && !holds_lease
+            {
                 self.server.disarm(armed.epoch, armed.renewals, true).await?;
             }
             signals::write_standby_signal(&data_dir)?;
