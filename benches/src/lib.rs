@@ -1,5 +1,7 @@
 //! Functions that the benchmarks share. Each benchmark is a program of its own.
 
+// tier: gate
+
 pub mod demo;
 pub mod limit;
 pub mod usage;

@@ -11,6 +11,8 @@
 //!   fails
 //! - [`plain`]: the same test with one PostgreSQL server, as a control
 
+// tier: gate
+
 mod backups;
 pub mod campaign;
 pub mod check;

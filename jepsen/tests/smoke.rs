@@ -4,6 +4,8 @@
 //! Without `SEED`, the faults are always the same, so that a failure is caused by a change of the
 //! code. `make jepsen` uses random faults.
 
+// tier: deploy
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};

@@ -244,6 +244,7 @@ fn rest_clients(cluster: &Cluster) -> Result<Vec<RestClient>> {
     Ok(clients)
 }
 
+// tier: deploy
 #[tokio::test]
 async fn rest_access_is_as_documented_for_all_credentials() -> Result<()> {
     let Some(net) = Net::or_skip()? else { return Ok(()) };

@@ -1,5 +1,7 @@
 //! Creation of a cluster with new data or with an existing data directory.
 
+// tier: deploy
+
 use std::fs;
 
 use anyhow::{Context, Result, ensure};

@@ -1,5 +1,7 @@
 //! Which clients a member's gRPC port accepts, and the replacement of certificates in a running cluster.
 
+// tier: deploy
+
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

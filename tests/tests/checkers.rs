@@ -1,5 +1,7 @@
 //! The checks of the harness accept late clients, and detect two primaries.
 
+// tier: basic
+
 use std::time::{Duration, Instant};
 
 use howdah_tests::Ack;

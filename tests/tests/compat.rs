@@ -1,5 +1,7 @@
 //! The parts of `tests/compat/run`: one test for each.
 
+// needs: compat pgbackrest
+
 use std::collections::BTreeSet;
 use std::process::Command;
 
@@ -54,10 +56,20 @@ parts! {
     program_4ad74821,
     program_45ae98b6,
     program_bceb48d0,
+    // tier: deploy
+    // prepares: release-654b183
     upgrade_654b183,
+    // tier: deploy
+    // prepares: release-6b2bed83
     upgrade_6b2bed83,
+    // tier: deploy
+    // prepares: release-4ad74821
     upgrade_4ad74821,
+    // tier: deploy
+    // prepares: release-45ae98b6
     upgrade_45ae98b6,
+    // tier: gate deploy
+    // prepares: release-bceb48d0
     upgrade_bceb48d0,
 }
 

@@ -1,5 +1,7 @@
 //! The statements of docs/early-elections.md.
 
+// tier: basic
+
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -44,6 +46,7 @@ fn was_elected_early(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+// tier: gate
 #[tokio::test]
 async fn only_a_leader_that_is_cut_off_is_replaced_early() -> Result<()> {
     let Some(net) = Net::or_skip()? else { return Ok(()) };

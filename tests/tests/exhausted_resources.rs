@@ -1,6 +1,8 @@
 //! Problems that are not crashes: full and broken disks, exhausted connections, locks, and failing commands.
 //! Each must be reported with a remedy, and must not cause an unnecessary failover.
 
+// tier: basic
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
@@ -14,6 +16,7 @@ use howdah_tests::{Cluster, Disks, Options, Volume, ask, check_speed, skip, wait
 use nix::sys::signal::Signal;
 
 /// n1 has its data on its own volume.
+// tier: gate
 #[tokio::test]
 async fn a_volume_is_full_read_only_or_missing() -> Result<()> {
     let mut cluster = Cluster::new("volume", Options::default())?;
@@ -221,6 +224,7 @@ fn lock_holder(cluster: &Cluster, index: usize) -> Result<i32> {
     Ok(found.context("no backend is sleeping")?.pid)
 }
 
+// tier: deploy
 #[tokio::test]
 async fn wal_and_files_need_attention() -> Result<()> {
     let mut cluster = Cluster::new("archive", Options::default())?;

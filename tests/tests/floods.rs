@@ -1,5 +1,7 @@
 //! Many connections of unauthenticated clients must not delay the renewals of the lease.
 
+// tier: deploy
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::Arc;

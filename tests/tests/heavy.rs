@@ -1,5 +1,8 @@
 //! On the heavy cluster, each operation succeeds at the first attempt.
 
+// tier: deploy
+// needs: pgbackrest
+
 use std::time::Instant;
 
 use anyhow::{Result, ensure};

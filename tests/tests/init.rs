@@ -283,6 +283,7 @@ async fn metric(cluster: &Cluster, index: usize, labels: &str) -> Result<f64> {
     Ok(value.parse()?)
 }
 
+// tier: deploy
 #[tokio::test]
 async fn members_renew_certificates_without_interrupting_writes() -> Result<()> {
     let mut cluster = Cluster::new("init-renewal", Options::default())?;

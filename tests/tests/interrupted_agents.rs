@@ -5,6 +5,8 @@
 //! The points are those of `howdah_pgdata::failpoint`, which needs the feature `fault-injection`. A point consists of
 //! a name and a stage. The name is that of a `Request` or, if the request proposes a `Command`, that of the command.
 
+// tier: deploy
+
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -131,6 +133,7 @@ async fn agent_is_killed_while_it_elects() -> Result<()> {
     .await
 }
 
+// tier: basic
 #[tokio::test]
 async fn agent_is_killed_while_it_promotes() -> Result<()> {
     kill_at(&[

@@ -1,5 +1,8 @@
 //! The end-to-end tests. They are one program, because linking takes most of the build time.
 
+// tier: gate
+// needs: system
+
 mod administrator;
 mod authorization;
 mod backups;

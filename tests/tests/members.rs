@@ -64,6 +64,7 @@ async fn a_leader_is_removed_under_load_and_a_file_adds_it_again() -> Result<()>
     check_writes(&cluster, &writer.finish().await).await
 }
 
+// tier: basic
 #[tokio::test]
 async fn two_servers_and_a_witness_fail_over_and_are_recovered() -> Result<()> {
     let options = Options { members: 2, witness: true, ..Options::synchronous("quorum", false) };

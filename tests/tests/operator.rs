@@ -1,5 +1,7 @@
 //! The commands for operators, with their effects, errors and exit codes.
 
+// tier: basic
+
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 use std::sync::mpsc;

@@ -1,5 +1,7 @@
 //! Two machines of an application, each with PgBouncer in front of `howdah proxy --pgbouncer`.
 
+// needs: pgbouncer
+
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};

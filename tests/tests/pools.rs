@@ -2,6 +2,8 @@
 //!
 //! With `ALL_FAULTS`, as in `make long RUN=pools`, each member has each fault, as the leader and as a standby.
 
+// needs: pools
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};

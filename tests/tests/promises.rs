@@ -4,6 +4,8 @@
 //! clients and sends WAL to its standbys, while the other members elect a new leader. Without promises, a standby that
 //! has cast its ballot but still receives WAL acknowledges commits that the ballot did not include.
 
+// tier: basic
+
 use std::collections::BTreeSet;
 use std::time::Instant;
 
@@ -72,6 +74,7 @@ async fn primary_running_during_an_election_loses_no_acknowledged_write() -> Res
     Ok(())
 }
 
+// tier: gate
 #[tokio::test]
 async fn without_promises_the_same_schedule_loses_acknowledged_writes() -> Result<()> {
     let env = [("HOWDAH_TEST_RULE_OFF", "promise")];

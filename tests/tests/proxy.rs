@@ -1,5 +1,7 @@
 //! The proxies of a cluster, and what clients notice of a change of leader.
 
+// tier: deploy
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -33,6 +35,7 @@ fn any_read_only(attempts: &[Attempt]) -> bool {
     attempts.iter().any(is_read_only)
 }
 
+// tier: basic
 #[tokio::test]
 async fn clients_reach_the_primary() -> Result<()> {
     let mut cluster = Cluster::healthy("proxy", Options::synchronous("quorum", true)).await?;
@@ -238,6 +241,7 @@ async fn cancelled_wait_for_standbys_is_not_reported_as_success(cluster: &Cluste
     Ok(())
 }
 
+// needs: pgbouncer
 #[tokio::test]
 async fn switchover_causes_no_errors_behind_pgbouncer() -> Result<()> {
     let mut cluster = Cluster::new("proxy-pgbouncer", Options::default())?;
@@ -292,6 +296,7 @@ async fn check_maintenance_is_kept(
     Ok(())
 }
 
+// needs: haproxy
 #[tokio::test]
 async fn haproxy_and_many_clients_follow_the_primary() -> Result<()> {
     let options = Options { rest: ", tls: true".into(), ..Options::default() };

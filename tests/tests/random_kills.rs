@@ -2,6 +2,8 @@
 //!
 //! `COUNT` is the number of processes (15 by default; `make long` uses 200), and `SEED` selects them.
 
+// tier: deploy
+
 use std::time::Duration;
 
 use anyhow::{Context, Result};

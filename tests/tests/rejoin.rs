@@ -1,6 +1,8 @@
 //! Rejoining members: rewound, copied or rejected. Also operations with which an operator replaces data or the
 //! leader.
 
+// tier: deploy
+
 use std::io::Write as _;
 use std::process::Stdio;
 
@@ -15,6 +17,8 @@ use nix::sys::signal::Signal;
 use crate::health_checks::data_of_another_major_version_and_a_foreign_raft_directory_are_rejected;
 use crate::ordinary::superuser_gets;
 
+// tier: basic
+// versions: deploy
 #[tokio::test]
 async fn old_leaders_return() -> Result<()> {
     let mut cluster = Cluster::healthy("rewind", Options::default()).await?;
@@ -38,6 +42,7 @@ async fn old_leaders_return_long_after_a_checkpoint() -> Result<()> {
     cluster.check_logs()
 }
 
+// tier: basic
 #[tokio::test]
 async fn members_lose_or_change_their_files() -> Result<()> {
     let mut cluster = Cluster::healthy("replaced", Options::default()).await?;

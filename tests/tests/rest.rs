@@ -1,5 +1,7 @@
 //! REST operations and status codes, HAProxy with the REST health checks, and gRPC for generic clients.
 
+// tier: basic
+
 use anyhow::{Context, Result, ensure};
 use howdah_tests::clients::rest::{self, Request};
 use howdah_tests::{Cluster, Haproxy, Member, Options, ask, wait_for};
@@ -40,6 +42,8 @@ async fn operations_work_over_rest_and_grpc() -> Result<()> {
 }
 
 /// The table in docs/rest.md describes asynchronous standbys.
+// tier: gate
+// needs: haproxy
 #[tokio::test]
 async fn load_balancers_find_the_members() -> Result<()> {
     let extra = "tags: { noloadbalance: false, zone: a }\n".into();

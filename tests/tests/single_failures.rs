@@ -2,6 +2,8 @@
 //!
 //! The lease alone must prevent a second primary, so the tests of it use commits that wait for no standby.
 
+// tier: basic
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -22,6 +24,7 @@ const HOLDER_LIMIT: Duration = Duration::from_millis(4_710);
 /// The longest pause of a client that must not notice a fault.
 const UNNOTICED: Duration = Duration::from_secs(1);
 
+// versions: gate deploy
 #[tokio::test]
 async fn the_leader_is_switched_and_fails() -> Result<()> {
     let mut cluster = Cluster::healthy("leader", Options::default()).await?;
@@ -81,6 +84,7 @@ async fn other_members_fail() -> Result<()> {
     cluster.check_logs()
 }
 
+// versions: deploy
 #[tokio::test]
 async fn with_asynchronous_replication() -> Result<()> {
     let mut cluster = Cluster::healthy("asynchronous", Options::asynchronous()).await?;
@@ -238,6 +242,7 @@ async fn postgresql_without_its_agent_ends_by_the_deadline() -> Result<()> {
     cluster.check_logs()
 }
 
+// tier: deploy
 #[tokio::test]
 async fn log_file_on_a_hanging_disk_does_not_delay_the_deadline() -> Result<()> {
     let options = Options { flags: vec!["--no-agent-restart"], ..Options::default() };
@@ -280,6 +285,7 @@ async fn a_leader_whose_guard_hangs_stops_postgresql_before_another_member_leads
 }
 
 /// Shows that [`check_single_writer`] detects a second primary, which the guard prevents in the other tests.
+// tier: gate
 #[tokio::test]
 async fn two_members_acknowledge_writes_if_the_guard_is_disabled() -> Result<()> {
     let mut options = Options { flags: vec!["--no-agent-restart"], ..Options::default() };

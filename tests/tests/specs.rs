@@ -1,5 +1,7 @@
 //! The scenarios in `tests/specs`: one test for each file.
 
+// tier: deploy
+
 use std::collections::BTreeSet;
 
 use anyhow::Result;
@@ -25,6 +27,7 @@ specs! {
     logical_slot,
     methods,
     nostream,
+    // tier: gate deploy
     quorum,
     replication,
     rest,
@@ -33,6 +36,7 @@ specs! {
     sync_priority,
 }
 
+// tier: gate deploy
 #[test]
 fn each_file_has_a_test() -> Result<()> {
     let mut files = BTreeSet::new();

@@ -1,5 +1,7 @@
 //! Standby clusters of a plain server, of Patroni, and of archives.
 
+// tier: deploy
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -117,6 +119,7 @@ async fn migrate(
     check_speed("the pause", pause, Duration::from_secs(5))
 }
 
+// tier: gate deploy
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn of_plain_servers() -> Result<()> {
     let mut cluster = Cluster::new("standby-cluster", Options::default())?;
@@ -231,6 +234,7 @@ async fn clients_move_in(cluster: &mut Cluster, [source, _]: &[PlainServer; 2]) 
     .map(drop)
 }
 
+// needs: patroni
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn of_patroni() -> Result<()> {
     let machines = Cluster::new("patroni-source", Options { members: 2, ..Options::default() })?;
@@ -296,6 +300,7 @@ async fn of_an_archive_of_files() -> Result<()> {
     cluster.check_logs()
 }
 
+// needs: pgbackrest
 #[tokio::test]
 async fn of_the_backups_of_another_cluster() -> Result<()> {
     let mut source = Cluster::new("archive-source", Options { members: 1, ..Options::default() })?;

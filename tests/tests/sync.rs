@@ -1,5 +1,7 @@
 //! Synchronous replication: no acknowledged write is lost by any single failure.
 
+// tier: basic
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};

@@ -1,6 +1,8 @@
 //! Runs the tour of the demo as `make tour` does. Its exit code shows whether the expectations for each step were
 //! met: the change of leader, the longest outage, and the WAL that may be lost.
 
+// tier: deploy
+
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};

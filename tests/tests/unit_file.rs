@@ -159,6 +159,7 @@ fn check_sandbox(cluster: &Cluster, leader: usize) -> Result<()> {
     Ok(())
 }
 
+// tier: deploy
 #[tokio::test]
 async fn cluster_runs_with_the_shipped_unit() -> Result<()> {
     if !systemd_machine::is_installed() {

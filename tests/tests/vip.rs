@@ -1,5 +1,7 @@
 //! The virtual address, in an Ethernet segment that members and clients share.
 
+// tier: deploy
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};

@@ -1,4 +1,6 @@
 //! Each request meets each activity: in a dry run, in the log, in the simulation, and in the manual.
+// tier: basic gate
+
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,6 +3,8 @@
 //! `HOWDAH_SIM_SEED=17 cargo nextest run -p howdah-core closed_loop::` runs one seed, and
 //! `make long RUN=sim` runs many.
 
+// tier: gate
+
 use std::collections::BTreeMap;
 use std::convert::identity;
 use std::process::Command;
@@ -129,6 +131,7 @@ fn run_seeds(sim: impl Fn(u64) -> Sim) -> Totals {
     totals
 }
 
+// tier: basic gate
 #[test]
 fn after_faults_one_member_leads_and_the_others_stream() {
     let totals = run_all(&Settings::default(), identity);
@@ -163,16 +166,19 @@ fn check_commits(totals: &Totals) {
     }
 }
 
+// tier: basic gate
 #[test]
 fn quorum_strict_loses_no_acknowledged_commit() {
     no_acknowledged_commit_is_lost(Mode::Quorum, true);
 }
 
+// tier: basic gate
 #[test]
 fn quorum_loses_no_acknowledged_commit() {
     no_acknowledged_commit_is_lost(Mode::Quorum, false);
 }
 
+// tier: basic gate
 #[test]
 fn quorum_without_beats_loses_no_acknowledged_commit() {
     check_commits(&run_without_beats(&in_mode(Mode::Quorum, false), identity));
@@ -199,6 +205,7 @@ fn cascading_loses_no_acknowledged_commit() {
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
 
+// tier: basic gate
 #[test]
 fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     let settings = in_mode(Mode::Quorum, false);
@@ -207,6 +214,7 @@ fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
 }
 
+// tier: basic gate
 #[test]
 fn no_segment_is_released_that_no_store_has() {
     let Totals { situations, .. } = run_all(&Settings::default(), Sim::with_stores);
@@ -229,6 +237,7 @@ fn upgrades_in_mode_off() {
     upgrades_lose_no_commit(&Settings::default(), Sim::with_upgrades);
 }
 
+// tier: basic gate
 #[test]
 fn upgrades_in_mode_quorum_strict() {
     upgrades_lose_no_commit(&in_mode(Mode::Quorum, true), |sim| {
@@ -243,6 +252,7 @@ fn upgrades_with_mistakes() {
     });
 }
 
+// tier: basic gate
 #[test]
 fn restarts_of_all_members_end_and_lose_no_commit() {
     let totals = run_all(&in_mode(Mode::Quorum, false), Sim::with_sequences);
@@ -289,6 +299,7 @@ fn membership_in_mode_quorum() {
     members_come_and_go(Mode::Quorum, false);
 }
 
+// tier: basic gate
 #[test]
 fn membership_in_mode_quorum_strict() {
     members_come_and_go(Mode::Quorum, true);
@@ -332,6 +343,7 @@ fn mistakes_in_mode_quorum() {
     an_operator_makes_mistakes(Mode::Quorum, false);
 }
 
+// tier: basic gate
 #[test]
 fn mistakes_in_mode_quorum_strict() {
     an_operator_makes_mistakes(Mode::Quorum, true);
@@ -388,6 +400,7 @@ fn three_sites_and_a_careless_operator() {
     sites_change(&in_mode(Mode::On, false), |sim| sim.with_sites(3).with_careless_operator());
 }
 
+// tier: basic gate
 #[test]
 fn each_layout_keeps_both_promises_and_runs_everyday_commands() {
     let totals = run_seeds(Sim::with_drawn_layout);
@@ -407,6 +420,7 @@ fn a_failed_change_of_the_upstream_server_is_undone() {
     Sim::with_drawn_layout(14102).run().unwrap();
 }
 
+// tier: basic gate
 #[test]
 fn a_standby_cluster_follows_its_source_and_is_promoted() {
     let Totals { situations, .. } = run_seeds(|seed| {
@@ -467,11 +481,13 @@ fn writes_resume(has_sites: bool) {
     );
 }
 
+// tier: basic gate
 #[test]
 fn writes_resume_despite_lasting_faults() {
     writes_resume(false);
 }
 
+// tier: basic gate
 #[test]
 fn writes_resume_with_two_sites() {
     writes_resume(true);
@@ -482,6 +498,7 @@ fn with_gray_faults(seed: u64) -> Sim {
     if seed.is_multiple_of(5) { sim.with_lasting_faults() } else { sim }
 }
 
+// tier: basic gate
 #[test]
 fn writes_resume_despite_gray_faults() {
     check_exceptions(&run_seeds(with_gray_faults), 30);
@@ -524,12 +541,14 @@ fn both_promises_hold_during_an_upgrade_from(level: u32) {
     assert!(seeds().count() <= 100 || in_elections > 0, "the level never rose during an election");
 }
 
+// tier: basic gate
 #[test]
 fn rolling_upgrade_from_the_previous_version() {
     both_promises_hold_during_an_upgrade_from(FEATURE_LEVEL - 1);
 }
 
 /// The rules of elections differ at this level.
+// tier: basic gate
 #[test]
 fn rolling_upgrade_from_version_0_4_0() {
     both_promises_hold_during_an_upgrade_from(V0_4_0);

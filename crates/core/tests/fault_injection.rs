@@ -1,6 +1,8 @@
 //! Shows that the simulation notices a missing safety rule: with a rule switched off, some run must fail.
 //! `cargo nextest run -p howdah-core --features fault-injection fault_injection::`
 
+// tier: gate
+
 use howdah_core::Settings;
 use howdah_core::cluster::sync::choose::Mode;
 use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};

@@ -26,6 +26,7 @@ fn variants(source: &str, name: &str) -> BTreeSet<String> {
         .collect()
 }
 
+// tier: gate
 #[test]
 fn every_action_and_reason_occurs_in_a_script() {
     let mut seen = BTreeSet::new();

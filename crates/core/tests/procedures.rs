@@ -1,5 +1,7 @@
 //! Each kind of procedure survives an interruption at each of its actions and proposals.
 
+// tier: basic gate
+
 use howdah_core::cluster::activity::sequence::{
     Sequence, SequenceKind, SequenceStep, SequenceTask, StepStart,
 };

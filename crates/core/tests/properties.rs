@@ -1,6 +1,8 @@
 //! Properties of `apply`, elections and timelines. Random sequences of commands contain commands that suit the
 //! present state, and late or repeated copies of earlier ones.
 
+// tier: basic gate
+
 use howdah_core::cluster::command::{
     CastBallot, CloseElection, Failover, FinishBootstrap, FoundGroup, GrantBootstrap, OpenElection,
     Reclaim, RecordTimeline, Release, Renew, RequestSwitchover, SetFence, SetPause, TransferLease,

@@ -1,5 +1,7 @@
 //! Disturbs a switchover between two sites at each moment, and lets the first site fail while the link is broken.
 
+// tier: basic gate
+
 use std::time::Duration;
 
 use howdah_core::Settings;

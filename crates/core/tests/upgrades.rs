@@ -1,5 +1,7 @@
 //! A major upgrade and its undo survive a disturbance at each moment.
 
+// tier: basic gate
+
 use std::time::Duration;
 
 use howdah_core::Settings;

@@ -12,6 +12,8 @@
 //! clocks. With fewer ticks in a ttl, the checker can explore more changes of leader. Everything that does not depend
 //! on time is left out: any member can win an open election at any time, and a promotion takes no time.
 
+// tier: gate
+
 mod act;
 pub mod explore;
 mod log;

@@ -5,6 +5,8 @@
 //! result depends only on the input. The tests of this crate run the targets with the
 //! corpus, with earlier failures and with random inputs; `tools/fuzz` runs them with libFuzzer.
 
+// tier: gate
+
 mod apply;
 mod beats;
 mod certificate;

@@ -1,6 +1,8 @@
 //! Checks the repository itself: the dependencies between crates and between modules, and the links and names in the
 //! documentation.
 
+// tier: gate
+
 #![cfg(test)]
 
 mod crates;

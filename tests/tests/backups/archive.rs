@@ -34,6 +34,7 @@ async fn all_archived(cluster: &Cluster) -> Result<()> {
     .map(drop)
 }
 
+// tier: gate deploy
 #[tokio::test]
 async fn the_next_leader_archives_what_a_failed_one_has_left() -> Result<()> {
     let dcs = ", postgresql: { parameters: { wal_keep_size: 0 } }".to_owned();

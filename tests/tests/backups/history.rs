@@ -54,6 +54,7 @@ async fn write_through_faults(cluster: &mut Cluster, count: u64) -> Result<Vec<(
 }
 
 /// `make long RUN=restores` runs it with more faults and restores.
+// versions: deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Result<()> {
     let (faults, seed) = (number("FAULTS").unwrap_or(3), number("SEED").unwrap_or(1));
@@ -80,6 +81,7 @@ async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Res
 }
 
 /// The backup is that of a primary, whose data contains `standby.signal` and the paths of its member.
+// tier: gate deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_seconds() -> Result<()> {
     let mut old = Cluster::new("lost", options(3))?;

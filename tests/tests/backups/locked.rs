@@ -1,5 +1,7 @@
 //! A bucket with versions and an object lock, on SeaweedFS.
 
+// needs: new-pgbackrest seaweedfs
+
 use std::fs::{self, File};
 use std::process::{Command, Stdio};
 

@@ -1,5 +1,8 @@
 //! Backups, the WAL archive and restores.
 
+// tier: deploy
+// needs: pgbackrest
+
 mod archive;
 mod history;
 mod locked;

@@ -44,6 +44,8 @@ async fn a_time_is_unambiguous_after_restores_and_no_timeline_is_used_twice() ->
     cluster.check_logs()
 }
 
+// tier: gate deploy
+// versions: deploy
 #[tokio::test]
 async fn an_idle_cluster_is_restored_to_a_recent_time_a_name_and_a_position() -> Result<()> {
     let cluster = cluster_with("targets", 1, &["archive_timeout: 1h"]).await?;

@@ -55,6 +55,7 @@ async fn use_all_commands(cluster: &Cluster, store: &Path) -> Result<()> {
     restore(cluster, &["--latest"], "1 2 3 4").await
 }
 
+// needs: backups
 #[tokio::test]
 async fn an_s3_server_that_hangs_fails_or_returns_damaged_objects_loses_nothing() -> Result<()> {
     let mut cluster = Cluster::new("s3", Options { members: 2, ..Options::default() })?;

@@ -1,5 +1,7 @@
 //! A cluster with two stores.
 
+// needs: new-pgbackrest seaweedfs
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -135,6 +137,7 @@ fn configure_stores(cluster: &mut Cluster, dirs: &[&str]) -> Result<()> {
     cluster.howdah(&["restart", "--agents", "--yes"]).map(drop)
 }
 
+// tier: gate deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_are_added_exchanged_outdated_and_removed() -> Result<()> {
     let mut cluster = with_little_wal("changes", 1)?;

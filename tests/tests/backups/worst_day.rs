@@ -71,6 +71,7 @@ async fn a_restore_needs_no_data_no_particular_database_and_no_room_for_its_wal(
     cluster.check_own_logs()
 }
 
+// versions: deploy
 #[tokio::test]
 async fn a_dropped_table_is_read_from_a_private_server_and_its_tablespace_returns() -> Result<()> {
     let cluster = cluster_with("private", 1, &[]).await?;
@@ -156,6 +157,7 @@ async fn change_at_random(cluster: &Cluster, rng: &mut SeededRng) -> Result<()> 
 }
 
 /// `make long RUN=restores` runs it with more changes and restores. Members on one machine cannot share a tablespace.
+// versions: deploy
 #[tokio::test]
 async fn restores_to_random_moments_pass_changed_parameters_roles_databases_and_tablespaces()
 -> Result<()> {

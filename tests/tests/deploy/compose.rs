@@ -1,5 +1,7 @@
 //! Each file in deploy/compose: the commands of its users, a stop of the leader's container, and `down` and `up`.
 
+// prepares: image
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -126,6 +128,7 @@ impl Deployment {
     }
 }
 
+// tier: gate deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn the_short_file_survives_a_killed_leader_and_a_failure_of_dns() -> Result<()> {
     let Some(it) = Deployment::up(".", GENERATED).await? else {
@@ -249,6 +252,7 @@ async fn primary_with_a_standby_and_a_read_only_server() -> Result<()> {
 }
 
 /// Follows docs/major-upgrade.md, under pgbench and with an extension.
+// prepares: upgrade
 #[tokio::test(flavor = "multi_thread")]
 async fn major_upgrade() -> Result<()> {
     let Some(mut docker) = Docker::new("compose-major")? else { return Ok(()) };

@@ -1,5 +1,7 @@
 //! The image in a single container.
 
+// prepares: image
+
 use anyhow::Result;
 
 use super::docker::Docker;

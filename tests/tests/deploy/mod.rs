@@ -1,5 +1,7 @@
 //! The image, the Compose files, the Helm chart and the packages, used with the command lines that users type.
 
+// tier: deploy
+
 mod compose;
 mod docker;
 mod image;

@@ -1,5 +1,7 @@
 //! The packages, and the procedures of docs/install.md, docs/upgrade.md and docs/uninstall.md.
 
+// needs: deploy
+
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -33,6 +35,7 @@ fn lintian_and_rpmlint_report_no_error() -> Result<()> {
     shell.passed()
 }
 
+// prepares: machine
 #[tokio::test]
 async fn the_deb_is_installed_upgraded_under_load_and_removed() -> Result<()> {
     let mut shell = Shell::new("package")?;

@@ -1,5 +1,7 @@
 //! The alert rules and the dashboard, with Prometheus.
 
+// needs: pgbackrest
+
 use std::collections::BTreeSet;
 use std::process::{Command, Stdio};
 
@@ -154,6 +156,7 @@ async fn check_metrics(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+// tier: deploy
 #[tokio::test]
 async fn paging_alerts_fire_and_resolve_and_each_panel_has_data() -> Result<()> {
     let mut cluster = Cluster::new("alerts", Options::default())?;

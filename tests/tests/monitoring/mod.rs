@@ -1,5 +1,7 @@
 //! The summary, outages, the web page, `howdah top`, alerts, drills, notifications and reports.
 
+// needs: monitoring
+
 mod alerts;
 mod browser;
 mod outages;

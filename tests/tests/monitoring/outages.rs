@@ -1,5 +1,7 @@
 //! The recorded outages are those that a client measures.
 
+// tier: deploy
+
 use std::ops::Range;
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,7 @@
 //! Drills, notifications, `howdah top` and `howdah report`.
 
+// tier: deploy
+
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 

@@ -1,5 +1,7 @@
 //! A primary that admits clients, but refuses their writes.
 
+// tier: deploy
+
 use anyhow::{Result, ensure};
 use howdah_tests::clients::rest::metric;
 use howdah_tests::cluster::printed;

@@ -1,5 +1,7 @@
 //! Ordinary administration of PostgreSQL. Clients must get in, and standbys must keep their data.
 
+// tier: deploy
+
 mod accounts;
 mod apply;
 mod fitness;

@@ -1,5 +1,7 @@
 //! Changes of the cluster-wide settings.
 
+// tier: basic
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -54,6 +56,7 @@ fn shown(cluster: &Cluster, key: &str) -> Result<String> {
     Ok(value.to_string().replace('"', ""))
 }
 
+// tier: deploy
 #[tokio::test]
 async fn each_cluster_wide_key_changes_while_clients_write() -> Result<()> {
     let mut cluster = Cluster::healthy("settings", Options::default()).await?;

@@ -50,6 +50,8 @@ async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
     Ok(subscriber)
 }
 
+// tier: gate deploy
+// versions: deploy
 #[tokio::test]
 async fn permanent_slots_follow_the_leader() -> Result<()> {
     let options = Options::synchronous("quorum", true).and(", slots: {backup: {type: physical}}");

@@ -1,5 +1,7 @@
 //! What would go unnoticed: changes without an effect, members that differ, a damaged page, and a certificate that expires.
 
+// needs: pgbackrest
+
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::process::Command;

@@ -1,5 +1,7 @@
 //! Restores and major upgrades, which replace the data at both sites.
 
+// needs: pg-14 pg-16 pg-17 pg-18 pgbackrest
+
 use anyhow::{Result, ensure};
 use howdah_tests::backups::{self, backed_up};
 use howdah_tests::{Cluster, ask, versions};

@@ -1,5 +1,7 @@
 //! n1, n2 and n3 are at the site `main`, n4 and n5 at `dr`, and a round trip between them takes 100 ms. The tests need root.
 
+// tier: deploy
+
 mod data;
 mod distance;
 mod steps;
@@ -85,6 +87,7 @@ async fn wait_for_voters(cluster: &Cluster, at_main: usize, at_dr: usize) -> Res
     .await
 }
 
+// tier: gate deploy
 #[tokio::test]
 async fn two_sites() -> Result<()> {
     let Some((mut cluster, net)) = start("sites", false).await? else { return Ok(()) };

@@ -1,5 +1,7 @@
 //! What surrounds an upgrade: backups, standbys that are behind, logical slots, triggers, and a witness.
 
+// needs: pgbackrest
+
 use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, backed_up};
 use howdah_tests::versions::{self, check_version, install, upgrade};

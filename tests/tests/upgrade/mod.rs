@@ -1,5 +1,8 @@
 //! Upgrades of PostgreSQL to another major version.
 
+// tier: deploy
+// needs: pg-14 pg-16 pg-17 pg-18
+
 mod around;
 mod deaths;
 mod newest;

@@ -1,5 +1,7 @@
 //! The heavy cluster is upgraded to the newest version under load, with a tablespace and a subscriber.
 
+// needs: pg-newest pgbackrest
+
 use anyhow::{Result, ensure};
 use howdah_pgdata::versions::NEWEST;
 use howdah_tests::backups::{self, NEW_PGBACKREST, PGBACKREST, backed_up};

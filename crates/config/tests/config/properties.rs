@@ -265,6 +265,7 @@ proptest! {
         check(VALID, &set)?;
     }
 
+    // tier: gate
     #[test]
     fn misspelled_variables_are_rejected(
         key in 0..KEYS.len(), at in 8..60_usize, letter in "[A-Z]"
@@ -286,6 +287,7 @@ proptest! {
 }
 
 /// Misspells each key of the valid configuration in every way that `misspelled` supports.
+// tier: gate
 #[test]
 fn misspelled_keys_are_rejected() {
     let mut checked = 0;

@@ -4,6 +4,8 @@
 //! Synced data survives. Of later writes, any set of pages or sectors can survive, or only the first ones, and the file
 //! can have its old or its new length. `HOWDAH_TEST_POWER_CUTS` sets the number of power failures.
 
+// tier: gate
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;

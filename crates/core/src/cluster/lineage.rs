@@ -463,6 +463,7 @@ mod tests {
         assert_eq!(timelines.chain().len(), 3, "1, 4 and 5");
     }
 
+    // tier: gate
     #[test]
     fn the_new_part_of_a_history_is_short_and_leads_to_the_same_result() {
         let mut timelines = Timelines::default();

@@ -5,6 +5,8 @@
 //! therefore has its own `main` instead of the usual test harness, and supports the options of the
 //! harness that cargo and nextest use.
 
+// versions: deploy
+
 // The agent duplicates a descriptor that it knows only by its number.
 #![allow(unsafe_code)]
 // Without the usual harness, clippy does not recognize these functions as tests.

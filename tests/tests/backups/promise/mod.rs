@@ -1,6 +1,8 @@
 //! The third promise of docs/safety.md. A seed draws a history of a cluster and its stores, and then restores. Each restore must
 //! return the rows of its target as far as a store has them, or be refused before it changes anything.
 
+// tier: gate deploy
+
 mod probes;
 mod stores;
 mod world;

@@ -1,5 +1,7 @@
 //! The Helm chart, on the real Kubernetes of tests/kubernetes/cluster.
 
+// tier: gate deploy
+
 mod backups;
 mod failures;
 mod gitops;
@@ -109,6 +111,9 @@ async fn run(shell: &Shell, scenario: &str, shared: &mut Option<Release>) -> Res
     }
 }
 
+// tier: deploy
+// needs: backups kubernetes
+// prepares: kubernetes
 #[test]
 fn scenarios() -> Result<()> {
     let shell = shell("k8s")?;

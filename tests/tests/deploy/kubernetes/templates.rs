@@ -1,5 +1,7 @@
 //! The chart without a cluster.
 
+// needs: helm promtool
+
 use anyhow::Result;
 
 use super::{TOOLS, shell};
