@@ -189,7 +189,7 @@ impl Member {
         command.arg("run").arg("-c").arg(self.dir.join("howdah.yml")).args(flags);
         command.env(
             "HOWDAH_LOG",
-            "info,howdah_agent=debug,howdah_api=debug,howdah_backup=debug,howdah_node=debug,howdah_consensus=debug,howdah_postgres=debug,openraft=error",
+            "info,howdah_=debug,howdah_cli=info,howdah_pki=info,howdah_proxy=info,howdah_rpc=info,howdah_os=info,openraft=error",
         );
         command.envs(env).envs(&self.env);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
