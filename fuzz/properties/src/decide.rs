@@ -7,9 +7,9 @@ use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::history::event::ReleaseReason;
 use howdah_core::cluster::sync::{CommitQuorum, Standby};
 use howdah_core::member::cascade::WalSource;
-use howdah_core::member::checkpoints::{Checkpoints, Round, Running};
 use howdah_core::member::decide::decide as core_decide;
 use howdah_core::member::health::{Failing, Symptom};
+use howdah_core::member::postgres::checkpoints::{Checkpoints, Round, Running};
 use howdah_core::member::view::{
     AgentView, ClusterData, DataView, Failure, LeaseView, LocalView, PgView, Replay, RunningPg,
     Stopping, SyncView, View,

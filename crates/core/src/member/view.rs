@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::checkpoints::Checkpoints;
+use super::postgres::checkpoints::Checkpoints;
 use crate::cluster::ClusterState;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;

@@ -13,7 +13,7 @@ use crate::cluster::election::eligibility::{Evidence, preferred_candidate, why_i
 use crate::cluster::history::event::CancelReason;
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
 use crate::member::action::{Action, Decision};
-use crate::member::checkpoints::Round;
+use crate::member::postgres::checkpoints::Round;
 use crate::member::reason::Reason;
 use crate::member::view::{RunningPg, Stopping, View};
 use crate::text::{Diagnostic, clip};

@@ -1,8 +1,8 @@
 //! Processes the beginning and the end of checkpoints.
 
-use super::super::checkpoints::{Checkpoints, Running};
 use super::super::host::ServerStatus;
 use super::Postgres;
+use super::checkpoints::{Checkpoints, Running};
 use crate::cluster::activity::job::Job;
 use crate::ids::{BootInstant, Lsn};
 use crate::text::Diagnostic;

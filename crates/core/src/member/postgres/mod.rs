@@ -1,16 +1,20 @@
 //! What a member knows of its PostgreSQL and its data, from probes and from the answers to its requests.
 
 mod checkpoint;
+pub mod checkpoints;
+pub mod copies;
 mod probe;
+pub mod silence;
 
 use std::time::Duration;
 
-use super::checkpoints::Checkpoints;
-use super::copies::Copies;
+use checkpoints::Checkpoints;
+use copies::Copies;
+use silence::Silence;
+
 use super::health::Health;
 use super::host::{Adopted, ServerStatus, Upstream};
 use super::identity::Identity;
-use super::silence::Silence;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::sync::CommitQuorum;

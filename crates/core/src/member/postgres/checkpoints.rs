@@ -53,7 +53,7 @@ impl Checkpoints {
     }
 
     /// Called with the position that the candidate of the pending switchover has replayed.
-    pub(super) fn candidate_replayed(&mut self, lsn: Lsn, now: BootInstant) {
+    pub(crate) fn candidate_replayed(&mut self, lsn: Lsn, now: BootInstant) {
         let Some(round) = self.rounds.last_mut().filter(|round| round.took.is_none()) else {
             return;
         };

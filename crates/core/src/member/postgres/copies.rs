@@ -8,7 +8,7 @@ const FAILURES_MAX: u32 = 6;
 const USELESS_MAX: usize = 2;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Copies {
+pub struct Copies {
     /// Failures of other jobs do not reset this number.
     pub failed: u32,
     /// See `LocalView::useless_copies`.
