@@ -1,5 +1,4 @@
-//! What a member serves: gRPC for operators and for the other members, REST, metrics, the web page and
-//! notifications. Only drills, some metrics and the clients need a local PostgreSQL.
+//! Answers the requests that reach a member: it opens the ports, and serves REST, the metrics and the web page.
 
 #[doc(hidden)]
 pub mod fuzzing;

@@ -1,16 +1,8 @@
-//! One local PostgreSQL server: its files, its WAL on disk, its sessions and its helper programs.
+//! Manages the local PostgreSQL server.
 //!
-//! The agent uses [`local::LocalPostgres`] and the [`actions`]. They prepare the files, run the helper programs
-//! (initdb, pg_controldata, pg_rewind, pg_basebackup, pg_waldump), and ask the guard to start, stop, signal and
-//! promote the server.
-//!
-//! All state is in files, which are replaced atomically and durably, so every function can be
-//! repeated after a crash at any point. A data directory with an unfinished rewind has a marker
-//! beside it and is never started. No secret is in an argument, a log line or a file that other
-//! users can read.
-//!
-//! Functions without `async` do blocking file operations, most of them short. Run [`walscan`], and
-//! functions that link or remove many files, on a blocking thread.
+//! The agent uses [`local::LocalPostgres`] and the [`actions`]. They prepare the files and run the helper programs with
+//! [`howdah_pgdata`], and ask the guard to start, stop, signal and promote the server. Every action can be repeated after a
+//! crash at any point.
 
 pub mod actions;
 pub mod check_results;

@@ -1,22 +1,13 @@
-//! The dependencies between the crates are those in the table of docs/architecture.md.
+//! The crates are as docs/architecture.md shows them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use cargo_metadata::{DependencyKind, MetadataCommand};
 
-use crate::{assert_none, files, read, root};
+use crate::{assert_none, files, picture, product_crates, read, root};
 
 type Dependencies = BTreeMap<String, BTreeSet<String>>;
-
-fn documented() -> Dependencies {
-    let row = |line: &str| {
-        let (name, rest) = line.strip_prefix("| `crates/")?.split_once("` |")?;
-        let column = rest.trim_end_matches([' ', '|']).rsplit('|').next()?;
-        Some((name.to_owned(), column.split('`').skip(1).step_by(2).map(str::to_owned).collect()))
-    };
-    read("docs/architecture.md").lines().filter_map(row).collect()
-}
 
 fn actual() -> Dependencies {
     let metadata = MetadataCommand::new().current_dir(root()).no_deps().exec().unwrap();
@@ -31,15 +22,44 @@ fn actual() -> Dependencies {
         .collect()
 }
 
-#[test]
-fn dependencies_are_those_of_the_architecture() {
-    assert_eq!(actual(), documented());
+/// The box of each crate in the picture, counted from the top.
+fn boxes() -> BTreeMap<String, usize> {
+    let (mut boxes, mut nth) = (BTreeMap::new(), 0);
+    for line in picture("Crates") {
+        match line.split('│').nth(1) {
+            Some(name) => drop(boxes.insert(name.trim().to_owned(), nth)),
+            None => nth += 1,
+        }
+    }
+    boxes
 }
 
 #[test]
-fn only_rpc_api_and_cli_use_the_messages_of_peer_and_control() {
+fn a_crate_depends_only_on_those_below_it_in_the_picture() {
+    let (boxes, dependencies) = (boxes(), actual());
+    assert_eq!(boxes.keys().cloned().collect::<BTreeSet<_>>(), product_crates());
+    for (name, own) in &boxes {
+        let above = dependencies[name].iter().find(|other| boxes.get(*other) <= Some(own));
+        assert_eq!(above, None, "{name} depends on this");
+    }
+}
+
+#[test]
+fn each_readme_begins_with_the_one_job_of_its_crate() {
+    for name in actual().keys() {
+        let readme = read(&format!("crates/{name}/README.md"));
+        let paragraph = readme.split("\n\n").nth(1).unwrap().replace('\n', " ");
+        let sentence = paragraph.split(". ").next().unwrap();
+        assert!(!sentence.contains(" and "), "{name}: {sentence}");
+    }
+}
+
+#[test]
+fn below_operations_only_rpc_uses_the_messages_of_peer_and_control() {
+    let boxes = boxes();
     let is_permitted = |path: &str| {
-        ["rpc", "api", "cli"].iter().any(|it| path.starts_with(&format!("crates/{it}/")))
+        let name = path.split('/').nth(1).unwrap();
+        name == "rpc" || boxes.get(name).is_some_and(|own| *own <= boxes["operations"])
     };
     let uses_messages = |statement: &str| {
         let Some((_, path)) = statement.split_once("howdah_rpc::") else { return false };

@@ -37,3 +37,17 @@ fn is_name_character(c: char) -> bool {
 fn assert_none(faults: &[String]) {
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
 }
+
+/// The names of the crates that are part of the program.
+fn product_crates() -> std::collections::BTreeSet<String> {
+    let name =
+        |path: &String| Some(path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?.to_owned());
+    files().iter().filter_map(name).filter(|name| name != "testkit" && name != "model").collect()
+}
+
+/// The lines of the picture below this heading in docs/architecture.md.
+fn picture(heading: &str) -> Vec<String> {
+    let page = read("docs/architecture.md");
+    let (_, section) = page.split_once(&format!("\n## {heading}\n")).unwrap();
+    section.split("```").nth(1).unwrap().lines().map(str::to_owned).collect()
+}

@@ -1,11 +1,11 @@
-//! The local PostgreSQL, as the agent and the [`actions`](crate::actions) use it. The other modules of this crate
-//! provide files, settings and sessions; the guard starts, signals and kills the processes.
+//! The local PostgreSQL, as the agent and the [`actions`](crate::actions) use it. The guard starts, signals and
+//! kills the processes.
 //!
 //! [`LocalPostgres`] consists of parts, each of which owns its state. A part can use only the parts that it holds, and
 //! those come before it in the struct. Work that involves many parts, such as a start, belongs to `LocalPostgres` itself.
 //!
 //! A restarted agent uses the identity file (data id, promise, floor), the saved proof of the
-//! commit quorum (`settings_proof`), and the HBA file, which shows whether clients are admitted.
+//! commit quorum (`proofs`), and the HBA file, which shows whether clients are admitted.
 //! The rest, such as the upstream, is written again before each start of PostgreSQL. Every step
 //! that requires the lease is a request to the guard, which carries it out only before the lease's
 //! deadline.
