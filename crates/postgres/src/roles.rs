@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use howdah_config::Role;
+use howdah_core::status::Detector;
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, Epoch, MemberName, Problem, WallTime};
 use howdah_pgdata::conf::passfile::{self, Secret};
@@ -17,7 +18,6 @@ use crate::configuration::Configuration;
 use crate::context::Context;
 use crate::error::RequestError;
 use crate::lock::lock;
-use crate::problems::Detector;
 use crate::sessions::Sessions;
 
 const ROLES_LIMIT: Duration = Duration::from_secs(10);

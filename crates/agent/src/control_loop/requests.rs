@@ -75,14 +75,7 @@ async fn run(context: &Context, request: HostRequest) -> Result<Answer, RequestE
             postgres.server.disarm(epoch, renewals, lease_lost).await?;
         }
         HostRequest::Propose { command, limit } => propose(context, *command, limit).await?,
-        // If the guard hangs, fail at once instead of after a longer time limit. The task of a promise continues after
-        // this failure, and ends the WAL receiver without the guard.
-        HostRequest::FindServer if postgres.server.guard_hangs().await => {
-            return Err(RequestError::Unknown("the guard does not answer".into()));
-        }
-        HostRequest::FindServer => {
-            return Ok(Answer::Server(postgres.server.find_postmaster().await?));
-        }
+        HostRequest::FindServer => return find_server(context).await,
         HostRequest::ShutDown { is_urgent } => return shut_down(context, is_urgent).await,
         HostRequest::Checkpoint => return checkpoint::complete(postgres).await,
         HostRequest::UnblockReplay => return end_sessions::unblock_replay(postgres).await,
@@ -203,4 +196,14 @@ fn log_failure(request: &HostRequest, why: &RequestError) {
         }
         other => tracing::debug!(request = ?other, %why, "request failed"),
     }
+}
+
+async fn find_server(context: &Context) -> Result<Answer, RequestError> {
+    let server = &context.postgres.server;
+    // If the guard hangs, fail at once instead of after a longer time limit. The task of a promise continues after this
+    // failure, and ends the WAL receiver without the guard.
+    if server.guard_hangs().await {
+        return Err(RequestError::Unknown("the guard does not answer".into()));
+    }
+    Ok(Answer::Server(server.find_postmaster().await?))
 }

@@ -50,7 +50,7 @@ pub struct Config {
     pub files: Vec<PathBuf>,
     pub scope: String,
     pub name: MemberName,
-    /// The files of the secrets that [`create_secrets`] has yet to generate. Until then, these have random values.
+    /// The files of the secrets that [`create_secrets`](crate::create_secrets) has yet to generate. Until then, these have random values.
     pub missing_secrets: Vec<PathBuf>,
     /// The member has no PostgreSQL. Of `postgresql`, only `data_dir` is used, for the files beside it.
     pub is_witness: bool,

@@ -230,10 +230,7 @@ impl Member {
         answer: Answer,
     ) -> Result<(), Diagnostic> {
         let now = self.now;
-        if matches!(
-            request,
-            HostRequest::FindServer | HostRequest::FindMissingWal | HostRequest::Kill
-        ) {
+        if is_answered_by_guard(&request) {
             self.postgres.guard_hangs = false;
         }
         match (request, answer) {
@@ -242,19 +239,13 @@ impl Member {
                 self.evidence.cannot_save = false;
             }
             (HostRequest::Arm(arming), _) if !arming.first => self.lease.armed(&arming),
-            (HostRequest::Propose { command, .. }, _) => {
-                if let Some(generation) = command.brings_generation() {
-                    self.postgres.sync_settled = Some(generation);
-                }
-            }
+            (HostRequest::Propose { command, .. }, _) => self.proposed(&command),
             (HostRequest::Upgrade { id, step }, answer) => {
                 return self.upgrade_succeeded(id, step, answer);
             }
             (HostRequest::FindServer, Answer::Server(None)) => self.no_server(id),
-            (HostRequest::FindEnd, answer @ Answer::End { .. }) => {
-                if let Answer::End { position, .. } = &answer {
-                    self.push_front(id, TaskStep::Record(IdentityChange::Floor(*position)));
-                }
+            (HostRequest::FindEnd, answer @ Answer::End { position, .. }) => {
+                self.push_front(id, TaskStep::Record(IdentityChange::Floor(position)));
                 self.remember(id, answer);
             }
             (HostRequest::ShutDown { .. }, Answer::StillRunning) => {
@@ -305,6 +296,12 @@ impl Member {
             (_, answer) => self.remember(id, answer),
         }
         Ok(())
+    }
+
+    fn proposed(&mut self, command: &Command) {
+        if let Some(generation) = command.brings_generation() {
+            self.postgres.sync_settled = Some(generation);
+        }
     }
 
     fn source_is_full(&mut self, why: Diagnostic) -> Result<(), Diagnostic> {
@@ -504,4 +501,9 @@ impl Member {
         }
         self.effects.push(Effect::JobEnded { job, result });
     }
+}
+
+/// Whether the success of this request proves that the guard does not hang.
+fn is_answered_by_guard(request: &HostRequest) -> bool {
+    matches!(request, HostRequest::FindServer | HostRequest::FindMissingWal | HostRequest::Kill)
 }

@@ -166,14 +166,11 @@ pub(super) fn job(
         Action::Initdb { .. } => {
             (Job::Initdb, vec![Record(IdentityChange::NewData(new_id())), Ask(HostRequest::Initdb)])
         }
-        Action::Promise { epoch } => (
-            Job::Promise,
-            vec![
-                promise(epoch),
-                Ask(HostRequest::FindServer),
-                Ask(HostRequest::EndWalReceiver { epoch }),
-            ],
-        ),
+        // The promise is on disk before the WAL receiver ends, so that no later agent connects to the old leader again.
+        Action::Promise { epoch } => {
+            let end_receiver = Ask(HostRequest::EndWalReceiver { epoch });
+            (Job::Promise, vec![promise(epoch), Ask(HostRequest::FindServer), end_receiver])
+        }
         Action::Promote { epoch, timeline } => {
             let promote = TaskStep::Promote { epoch, timeline };
             (Job::Promote, vec![Ask(HostRequest::BlockClients), primary, promote])
@@ -184,11 +181,7 @@ pub(super) fn job(
             (Job::Follow, vec![promise(epoch), check, Ask(HostRequest::Follow(upstream))])
         }
         Action::Rewind { source, epoch, fork } => {
-            let prepare = HostRequest::PrepareRewind { source: source.clone(), epoch, fork };
-            let check = TaskStep::CheckOrigin { source: source.clone(), fork: Some(fork) };
-            let new_data = Record(IdentityChange::NewData(new_id()));
-            let rewind = HostRequest::Rewind { source, fork };
-            (Job::Rewind, vec![check, Ask(prepare), new_data, Ask(rewind)])
+            (Job::Rewind, rewind(source, epoch, fork, new_id()))
         }
         Action::Clone { source, epoch } => {
             let copy = [
@@ -206,10 +199,8 @@ pub(super) fn job(
         Action::AdmitClients { .. } => (Job::AdmitClients, vec![Ask(HostRequest::AdmitClients)]),
         Action::SwitchOver { epoch, to } => {
             let transfer = TaskStep::Transfer { epoch, to: to.clone() };
-            (
-                Job::SwitchOver,
-                vec![Ask(HostRequest::HandOver { epoch, to, must_stop: false }), transfer],
-            )
+            let hand_over = HostRequest::HandOver { epoch, to, must_stop: false };
+            (Job::SwitchOver, vec![Ask(hand_over), transfer])
         }
         Action::Upgrade { id, action } => super::upgrade::job(id, action, data_id, new_id),
         Action::Renew { .. }
@@ -223,4 +214,14 @@ pub(super) fn job(
         | Action::PrepareUpgrade { .. }
         | Action::End => return None,
     })
+}
+
+/// The data gets its new id before the rewind changes it, so that earlier acknowledgements never count for the result.
+fn rewind(source: MemberName, epoch: Epoch, fork: Position, new_id: DataId) -> Vec<TaskStep> {
+    vec![
+        TaskStep::CheckOrigin { source: source.clone(), fork: Some(fork) },
+        TaskStep::Ask(HostRequest::PrepareRewind { source: source.clone(), epoch, fork }),
+        TaskStep::Record(IdentityChange::NewData(new_id)),
+        TaskStep::Ask(HostRequest::Rewind { source, fork }),
+    ]
 }

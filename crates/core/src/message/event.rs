@@ -87,9 +87,7 @@ impl Event {
             | E::ArchiveGap { .. }
             | E::ArchiveLeftBehind { .. } => self.backups(),
             E::OutageEnded { duration_ms, cause, former } => {
-                let duration = precise_duration(*duration_ms);
-                let cause = cause.text(former);
-                format!("{member} accepts writes after an outage of {duration}: {cause}")
+                outage_ended(member, *duration_ms, &cause.text(former))
             }
             E::DrillEnded(drill) => drill.to_string(),
             E::Upgrade(event) => event.text(member, epoch),
@@ -377,4 +375,8 @@ impl Display for CopyReason {
             Self::Unusable(cause) => return cause.fmt(f),
         })
     }
+}
+
+fn outage_ended(member: &crate::ids::MemberName, duration_ms: u64, cause: &str) -> String {
+    format!("{member} accepts writes after an outage of {}: {cause}", precise_duration(duration_ms))
 }

@@ -21,7 +21,7 @@ pub enum Marker {
     Rewinding,
     /// New data is being written to its stage; the present data is unchanged.
     Cloning,
-    /// A command of the user fills the directory, which was empty; see [`howdah_postgres::data_directory::restored`].
+    /// A command of the user fills the directory, which was empty; see `howdah_postgres::data_directory::restored`.
     Restoring,
 }
 

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use howdah_core::member::host::Answer;
+use howdah_core::status::Detector;
 use howdah_core::{Epoch, Problem, Timeline};
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::failpoint;
@@ -16,7 +17,6 @@ use tokio::time::Instant;
 use super::block_clients;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
-use crate::problems::Detector;
 use crate::server::activity::{Activity, Work};
 
 /// Time limit for opening a session.

@@ -2,13 +2,13 @@
 //! `postgresql.conf` has overridden them.
 
 use howdah_core::Problem;
+use howdah_core::status::Detector;
 use howdah_pgdata::conf::prepare;
 use howdah_pgdata::conf::settings::{Dynamic, Upstream, boolean, render_conf};
 use howdah_pgdata::session::Session;
 
 use super::Configuration;
 use crate::error::RequestError;
-use crate::problems::Detector;
 
 const SYNC_NAMES: &str = "synchronous_standby_names";
 const SYNC_COMMIT: &str = "synchronous_commit";

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::Problem;
+use howdah_core::status::Detector;
 use howdah_core::status::problem::{Refusal, Refusals};
 use howdah_core::text::Diagnostic;
 use howdah_pgdata::conf::hba::{HBA_FILE, IDENT_FILE};
@@ -16,7 +17,6 @@ use howdah_pgdata::{files, versions};
 use super::Configuration;
 use crate::error::RequestError;
 use crate::lock::lock;
-use crate::problems::Detector;
 
 const CERTIFICATE: [&str; 2] = ["ssl_cert_file", "ssl_key_file"];
 /// Without a parameter that begins with one of these, the server gives the same answers.

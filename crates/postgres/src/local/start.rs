@@ -79,17 +79,7 @@ impl LocalPostgres {
         self.context.problems.set(Detector::UnguardedServer, None);
         prepare_directory(&data_dir)?;
         if let StartAs::Standby { holds_lease } = role {
-            // Without the lease, nothing extends an old deadline, and the guard would kill the standby at it.
-            if let Some(armed) = self.server.guard_status().await?.armed
-                && !holds_lease
-            {
-                self.server.disarm(armed.epoch, armed.renewals, true).await?;
-            }
-            signals::write_standby_signal(&data_dir)?;
-            // Nothing advances or drops this slot on a standby, so it would keep the leader from vacuuming. A primary creates it again.
-            if let Some(name) = howdah_pgdata::versions::conflict_slot(self.install().major) {
-                howdah_pgdata::slots::remove_files(&data_dir.join("pg_replslot").join(name))?;
-            }
+            self.prepare_standby(holds_lease).await?;
         }
         self.configuration.keep_adopted_values().await?;
         self.configuration.judge_parameters().await?;
@@ -140,6 +130,23 @@ impl LocalPostgres {
             }
             other => Err(RequestError::of_reply(other)),
         }
+    }
+
+    /// Rule S6: `standby.signal` is on disk before the server starts.
+    async fn prepare_standby(&self, holds_lease: bool) -> Result<(), RequestError> {
+        let data_dir = self.data_dir();
+        // Without the lease, nothing extends an old deadline, and the guard would kill the standby at it.
+        if let Some(armed) = self.server.guard_status().await?.armed
+            && !holds_lease
+        {
+            self.server.disarm(armed.epoch, armed.renewals, true).await?;
+        }
+        signals::write_standby_signal(&data_dir)?;
+        // Nothing advances or drops this slot on a standby, so it would keep the leader from vacuuming. A primary creates it again.
+        if let Some(name) = howdah_pgdata::versions::conflict_slot(self.install().major) {
+            howdah_pgdata::slots::remove_files(&data_dir.join("pg_replslot").join(name))?;
+        }
+        Ok(())
     }
 
     /// Waits until the status of the postmaster `pid` meets the condition.

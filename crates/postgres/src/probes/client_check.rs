@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use howdah_core::member::health::{CheckOrder, CheckResult, ClientCheck, Excuse, Symptom};
 use howdah_core::member::host::HostEvent;
+use howdah_core::status::Detector;
 use howdah_core::status::problem::VolumeState;
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem};
@@ -19,7 +20,6 @@ use super::excuses::{self, Load};
 use super::watch::LOGIN_INTERVAL;
 use super::{NoStatus, Probes};
 use crate::lock::lock;
-use crate::problems::Detector;
 
 /// At this interval, the agent looks for a reason to check. Without one, it checks at `LOGIN_INTERVAL`.
 const TICK: Duration = Duration::from_secs(1);

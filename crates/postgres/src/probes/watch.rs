@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use howdah_core::Timings;
 use howdah_core::member::host::{HostEvent, Probe, ProbeResult, ServerStatus};
 use howdah_os::clock::next_tick;
 use howdah_pgdata::server::process::is_only_slow;
@@ -69,8 +70,7 @@ impl Probes {
         let mut replay = Activity::of(Work::Replay);
         let mut running = None;
         loop {
-            let every = self.context.timings().probe_every;
-            let limit = self.context.timings().probe_timeout;
+            let Timings { probe_every: every, probe_timeout: limit, .. } = self.context.timings();
             let mut pause = every;
             if !kept.as_ref().is_some_and(KeptSession::is_current) {
                 running =
@@ -107,9 +107,7 @@ impl Probes {
                         Err(_) => ProbeResult::Alive,
                     };
                 let probe_often = self.state.probe_often.load(Ordering::Relaxed);
-                if probe_often {
-                    pause = SHORT_PAUSE;
-                }
+                pause = if probe_often { SHORT_PAUSE } else { every };
                 if matches!(result, ProbeResult::Answer(_)) {
                     failures = 0;
                 } else {
@@ -129,8 +127,7 @@ impl Probes {
                     }
                     last = Some(seen.clone());
                 }
-                let probe = Probe { pid: postmaster.pid, started_at, result };
-                report(HostEvent::Probed(probe));
+                report(HostEvent::Probed(Probe { pid: postmaster.pid, started_at, result }));
             } else {
                 (kept, failures) = (None, 0);
             }

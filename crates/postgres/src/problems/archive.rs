@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::Problem;
+use howdah_core::status::Detector;
 use howdah_core::status::problem::ArchiveObstacle;
 use howdah_core::text::Diagnostic;
 use howdah_pgdata::data::layout::entries;
@@ -12,7 +13,6 @@ use howdah_pgdata::session::Session;
 use howdah_pgdata::tool::Tool;
 use tokio::time::Instant;
 
-use super::Detector;
 use crate::check_results::statistics::Unarchived;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;

@@ -2,9 +2,9 @@
 
 use howdah_core::Problem;
 use howdah_core::cluster::Unfit;
+use howdah_core::status::Detector;
 use howdah_pgdata::files;
 
-use super::Detector;
 use crate::local::LocalPostgres;
 
 /// PostgreSQL forgets its count of failures in a recovery, so this file in the data directory remembers them until the data is

@@ -19,5 +19,4 @@ mod volumes;
 mod watch;
 mod writes;
 
-pub(crate) use howdah_core::status::Detector;
 pub use watch::watch;

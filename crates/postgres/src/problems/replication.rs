@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::member::view::Replay;
+use howdah_core::status::Detector;
 use howdah_core::status::problem::SlotObstacle;
 use howdah_core::text::Diagnostic;
 use howdah_core::{Lsn, Problem};
@@ -11,7 +12,6 @@ use howdah_pgdata::server::server_log::LogEnd;
 use howdah_pgdata::session::{Probe, Session, Slot, WalReceiver};
 use howdah_pgdata::slots::{self, SlotChange};
 
-use super::Detector;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 

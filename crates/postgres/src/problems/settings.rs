@@ -4,11 +4,12 @@
 use std::time::{Duration, SystemTime};
 
 use howdah_core::cluster::Unfit;
+use howdah_core::status::Detector;
 use howdah_pgdata::session::{Session, TextRow};
 use tokio::time::Instant;
 
 use super::watch::report;
-use super::{Detector, own_settings, server, tls_files, writes};
+use super::{own_settings, server, tls_files, writes};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_core::Problem;
+use howdah_core::status::Detector;
 use howdah_core::status::problem::Validity;
 use howdah_core::text::Diagnostic;
 use howdah_pgdata::session::{Session, TLS_REQUEST};
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::files::{Stamps, stamps};
 
-use super::Detector;
 use crate::check_results::TlsFiles;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;

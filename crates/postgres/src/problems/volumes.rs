@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::Problem;
-use howdah_core::status::Usage;
 use howdah_core::status::problem::{Volume, VolumeState};
+use howdah_core::status::{Detector, Usage};
 use howdah_core::text::Diagnostic;
 use howdah_os::volume::Space;
 use howdah_pgdata::data::SideFile;
@@ -18,7 +18,6 @@ use howdah_pgdata::wal::saved_wal;
 use nix::sys::stat::{futimens, major, minor};
 use nix::sys::time::TimeSpec;
 
-use super::Detector;
 use crate::local::LocalPostgres;
 
 /// A volume counts as stalled if a small write takes longer than this.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::Problem;
+use howdah_core::status::Detector;
 use howdah_os::clock::next_tick;
 use howdah_pgdata::data::datadir::Marker;
 use howdah_pgdata::server::server_log::LogEnd;
@@ -13,7 +14,7 @@ use super::archive::{self, ArchiveWatch};
 use super::program::Program;
 use super::settings::Settings;
 use super::tls_files::TlsWatch;
-use super::{Detector, databases, replication, server, statistics, unlogged, volumes, writes};
+use super::{databases, replication, server, statistics, unlogged, volumes, writes};
 use crate::clients::{self, ClientWatch};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;

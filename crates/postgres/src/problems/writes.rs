@@ -1,11 +1,11 @@
 //! Finds out whether a running server refuses writes, or will do so.
 
 use howdah_core::Problem;
+use howdah_core::status::Detector;
 use howdah_core::status::problem::VacuumObstacle;
 use howdah_core::text::clip;
 use howdah_pgdata::session::{Session, TextRow};
 
-use super::Detector;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 

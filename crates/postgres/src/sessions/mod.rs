@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use howdah_core::status::Detector;
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Problem};
 use howdah_os::clock::boot_now;
@@ -15,7 +16,6 @@ use tokio::sync::Notify;
 
 use crate::context::Context;
 use crate::lock::lock;
-use crate::problems::Detector;
 
 /// A kept session that does not answer within this time is not lent.
 const LENDING_LIMIT: Duration = Duration::from_millis(200);

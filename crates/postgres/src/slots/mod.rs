@@ -8,18 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::member::cascade;
+use howdah_core::status::Detector;
 use howdah_core::{Lsn, Problem};
 use howdah_pgdata::session::{Probe, Session, SessionError, Slot};
 use howdah_pgdata::slots::{self, SlotChange};
-use permanent::difference;
 
 use crate::configuration::Configuration;
 use crate::context::Context;
 use crate::data_directory::DataDirectory;
 use crate::error::RequestError;
-use crate::problems::Detector;
 use crate::roles::Roles;
 use crate::sessions::Sessions;
+use permanent::difference;
 
 /// How many logical slots a status names.
 const NAMED_SLOTS: usize = 10;

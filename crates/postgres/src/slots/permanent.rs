@@ -6,6 +6,7 @@ use std::time::Duration;
 use howdah_core::cluster::command::RecordSlot;
 use howdah_core::cluster::settings::PermanentSlot;
 use howdah_core::cluster::settings_history::SlotState;
+use howdah_core::status::Detector;
 use howdah_core::status::problem::SlotProblem;
 use howdah_core::text::{Diagnostic, clip};
 use howdah_core::{ClusterState, Problem};
@@ -17,7 +18,6 @@ use tokio::time::{sleep, timeout};
 use super::Slots;
 use super::logical::{Definition, LIMIT, find};
 use crate::error::RequestError;
-use crate::problems::Detector;
 
 /// The creation of a logical slot waits for the transactions that are running. After this time, it begins again.
 const CREATION_LIMIT: Duration = Duration::from_secs(24 * 3600);

@@ -48,7 +48,7 @@ fn attempt_dir(data_dir: &Path, id: u64) -> Result<PathBuf, FileError> {
     Ok(Place::of(data_dir)?.stage(Stage::Workshop).join(id.to_string()))
 }
 
-/// Like [`Work::exclusively`], for work on the data directory.
+/// Like `Work::exclusively`, for work on the data directory.
 async fn exclusively<T: Send + 'static>(
     postgres: &LocalPostgres,
     work: impl FnOnce(&Path) -> Result<T, RequestError> + Send + 'static,

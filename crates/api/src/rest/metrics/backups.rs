@@ -73,14 +73,18 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "Duration of the recovery in the last drill that has succeeded",
         recovery_ms as f64 / 1000.0,
     );
-    let stored = match backups.last_success(&BACKUP).map(|ended| &ended.result) {
-        Some(Ok(Done::BackedUp { stored_bytes, .. })) if is_configured => {
+    render_size(page, view);
+    render_stores(page, view);
+}
+
+fn render_size(page: &mut Page<'_>, view: &ClusterView<'_>) {
+    let stored = match view.state.backups.last_success(&BACKUP).map(|ended| &ended.result) {
+        Some(Ok(Done::BackedUp { stored_bytes, .. })) if view.own.backups.is_some() => {
             Some(*stored_bytes as f64)
         }
         _ => None,
     };
     page.optional("howdah_backup_size_bytes", "Size of the last backup in the store", stored);
-    render_stores(page, view);
 }
 
 fn render_stores(page: &mut Page<'_>, view: &ClusterView<'_>) {

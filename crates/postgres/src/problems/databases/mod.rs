@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use howdah_core::Problem;
 use howdah_core::cluster::Unfit;
+use howdah_core::status::Detector;
 use howdah_core::text::{Diagnostic, clip, plain};
 use howdah_os::clock::next_tick;
 use howdah_pgdata::conf::hba::HbaMode;
 use howdah_pgdata::session::{SessionError, get};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::Detector;
 use crate::local::LocalPostgres;
 use libraries::Libraries;
 use visit::{Database, Failure, visit};

@@ -12,7 +12,7 @@ use crate::member::view::{DataView, PgView, Stopping, View};
 
 /// Of two members, the one with the higher rank is preferred.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct LeaderRank {
     has_data: bool,
     may_lead: bool,
     position: Position,
@@ -50,19 +50,19 @@ pub(super) fn request(view: &View<'_>) -> Option<Action> {
 }
 
 /// `None` if the member cannot be the standby leader.
-fn rank(view: &View<'_>, name: &MemberName, end: Option<Position>) -> Option<Rank> {
+fn rank(view: &View<'_>, name: &MemberName, end: Option<Position>) -> Option<LeaderRank> {
     let restrictions = view.state.restrictions(name);
     let is_able = !restrictions.is_fenced
         && !view.state.is_leaving(name)
         && view.state.site_may_follow_source(name);
-    is_able.then_some(Rank {
+    is_able.then_some(LeaderRank {
         has_data: end.is_some(),
         may_lead: restrictions.permit_leading(),
         position: end.unwrap_or_default(),
     })
 }
 
-fn own_rank(view: &View<'_>) -> Option<Rank> {
+fn own_rank(view: &View<'_>) -> Option<LeaderRank> {
     let end = match &view.local.data {
         DataView::Cluster(_) if view.local.promoted_by_hand.is_some() => None,
         DataView::Cluster(data) => Some(data.disk_end?),
@@ -74,7 +74,7 @@ fn own_rank(view: &View<'_>) -> Option<Rank> {
     if is_able { rank(view, &view.me, end) } else { None }
 }
 
-fn rank_of(view: &View<'_>, name: &MemberName, peer: &PeerView) -> Option<Rank> {
+fn rank_of(view: &View<'_>, name: &MemberName, peer: &PeerView) -> Option<LeaderRank> {
     if peer.stopping || peer.facts.cannot_start || peer.data == Some(PeerData::Unusable) {
         return None;
     }
@@ -83,7 +83,7 @@ fn rank_of(view: &View<'_>, name: &MemberName, peer: &PeerView) -> Option<Rank> 
 }
 
 /// Whether the grant has no holder who should keep it.
-fn is_vacant(view: &View<'_>, own: Rank) -> bool {
+fn is_vacant(view: &View<'_>, own: LeaderRank) -> bool {
     let Bootstrap::Granted { member, incarnation, .. } = &view.state.bootstrap else { return true };
     if *member == view.me {
         return true;
