@@ -71,16 +71,21 @@ impl ClusterState {
         if self.system_identifier().is_none() {
             return matches!(&self.bootstrap, Bootstrap::Granted { member, .. } if member == name);
         }
+        // Without a leader, the next election may need any member.
         let has_leader = self.followable().is_some_and(|record| !record.evicted);
+        if !has_leader {
+            return true;
+        }
         let may_have_only_copy = match self.protection() {
             Protection::Quorum(sync) => {
                 let mut standbys = sync.elections.voters.iter().chain(&sync.complete);
                 standbys.any(|standby| standby.member == *name)
             }
+            // No standby is promised to have a commit.
             Protection::None | Protection::LeaderOnly => false,
         };
         let is_target = self.switchover.as_ref().is_some_and(|pending| pending.to == *name);
-        !has_leader || may_have_only_copy || is_target
+        may_have_only_copy || is_target
     }
 }
 

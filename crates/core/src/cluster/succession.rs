@@ -168,7 +168,7 @@ impl ClusterState {
         if let Some(successor) = successor {
             return Some(self.meet_successor(own, successor, greeting));
         }
-        // Neither group is the successor of the other, so they are rivals (rule S13).
+        // The sender knows no successor of this group. Its own group can be this one, a predecessor, or a rival (rule S13).
         let theirs = theirs?;
         let standing = &greeting.standing;
         let has_dismissed_us = standing.rejects == Some(ours.group);

@@ -112,7 +112,7 @@ impl Member {
         let cluster = if is_foreign { None } else { self.postgres.cluster() };
         let end = cluster.and_then(|data| data.disk_end).unwrap_or_default();
         let stopping = self.stopping != Stopping::No;
-        let is_new = self.state.system_identifier().is_none();
+        let awaits_first_data = self.state.system_identifier().is_none();
         PeerView {
             age: Duration::ZERO,
             incarnation: self.lease.incarnation,
@@ -120,7 +120,7 @@ impl Member {
                 DataView::Unknown => None,
                 // What an unfinished rewind has left must not be treated as an empty directory: it may be all that is
                 // left of the cluster.
-                DataView::Incomplete if is_new => Some(PeerData::Unusable),
+                DataView::Incomplete if awaits_first_data => Some(PeerData::Unusable),
                 DataView::Empty | DataView::Incomplete => Some(PeerData::Empty),
                 DataView::Unusable(_) | DataView::InUse => Some(PeerData::Unusable),
                 DataView::Cluster(data) => Some(PeerData::Cluster(data.system_identifier)),
@@ -138,18 +138,20 @@ impl Member {
             admits_clients: serves && self.postgres.admits_clients() && !self.support.is_suspended,
             checkpointed: local.checkpoints.has_first,
             stopping,
+            // The agent fills this in.
             oldest_wal: None,
             commits_waited: self.waiting_commits().map(|(_, waited)| waited).unwrap_or_default(),
             history: match self.postgres.cluster() {
-                Some(data) if is_new => {
+                Some(data) if awaits_first_data => {
                     newest_ancestors(server.map_or(&data.history, |server| &server.history))
                         .to_vec()
                 }
                 _ => Vec::new(),
             },
-            was_writable: is_new && self.postgres.cluster().is_some_and(|data| data.was_writable),
+            was_writable: awaits_first_data
+                && self.postgres.cluster().is_some_and(|data| data.was_writable),
             facts: PeerFacts {
-                inspected_in: if is_new { local.inspected_in } else { None },
+                inspected_in: if awaits_first_data { local.inspected_in } else { None },
                 candidacy: self.candidacy(&local),
                 offers_wal: self.has_wal_of_cluster(&local),
                 failed_fetches: self.fetch.failed.as_ref().map(|failed| failed.count),

@@ -107,11 +107,15 @@ impl Apply for CastBallot {
         if !state.members.contains_key(&member) {
             return Err(Rejection::UnknownMember(member));
         }
-        ballot.unknown_origin &= !log_shows_origin(state, &member, &ballot);
+        if log_shows_origin(state, &member, &ballot) {
+            ballot.unknown_origin = false;
+        }
         let election = state.election.as_mut().filter(|election| election.epoch == epoch);
         let election = election.ok_or(Rejection::NoElection(epoch))?;
         let position = ballot.position;
-        if election.ballots.insert(member.clone(), ballot.clone()) != Some(ballot) {
+        let previous = election.ballots.insert(member.clone(), ballot.clone());
+        // A repeated ballot causes no second event.
+        if previous != Some(ballot) {
             entry.record(state, at, &member, EventDetail::BallotCast { position });
         }
         Ok(())

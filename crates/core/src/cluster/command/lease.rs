@@ -60,7 +60,7 @@ impl Apply for Renew {
             && support.as_ref() != state.support_terms()
             && safety_rules().supporters_seen;
         let guards_ttl = state.feature_level >= V0_2_0;
-        // An election has revoked each earlier epoch (rule S4).
+        // Only the present epoch can be renewed, and only until an election revokes it (rule S4).
         let record = held_record(state, epoch)?;
         if record.incarnation != incarnation {
             return Err(Rejection::OtherIncarnation(record.incarnation));

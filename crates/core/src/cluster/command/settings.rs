@@ -47,6 +47,7 @@ impl Apply for ChangeSettings {
         {
             return Err(Rejection::InvalidTimings);
         }
+        // A change of the settings neither begins nor ends a standby cluster. Only a promotion ends it.
         if settings.standby_cluster.is_some() != state.is_standby_cluster() {
             return Err(Rejection::OtherSettings(current));
         }
@@ -58,6 +59,7 @@ impl Apply for ChangeSettings {
             let members = state.members.keys().cloned().collect();
             state.settings_history.note_slots([&old, &settings], &members);
         }
+        // Commits were acknowledged under the old mode, so an open election keeps its protection (rule S7).
         if let Some(open) = &mut state.election
             && state.feature_level >= V0_6_0
         {

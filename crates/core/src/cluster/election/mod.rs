@@ -83,9 +83,9 @@ pub fn judge(
 
 /// Counts the ballots of an open election.
 ///
-/// At first, only members without any flaw can win. Each further pass admits members with a more serious flaw, and runs only if
-/// there is no candidate yet. Each pass demands the ballots and the position of rule S7, so none can lose an acknowledged
-/// commit; only an operator can accept that.
+/// The first pass considers the eligible members. While there is no candidate, further passes admit members with ever more serious
+/// flaws. With synchronous replication, each of them demands the ballots and the position of rule S7, so none can lose an
+/// acknowledged commit. If an operator allows data loss, a last pass runs in any case.
 pub fn count(state: &ClusterState, election: &Election) -> Count {
     let mut tally = Tally::new(state, election);
     let mut result = tally.result_with_sites();

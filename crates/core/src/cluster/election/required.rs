@@ -60,7 +60,7 @@ impl Tally<'_> {
         if missing.is_empty() { Ok(()) } else { Err(Rejection::SurvivorsMissing(missing)) }
     }
 
-    /// No standby was synchronous yet, so only the last leaders are known to have the acknowledged commits. One of them must vote.
+    /// No quorum is recorded, so only the last leaders are known to have the acknowledged commits. One of them must vote.
     fn by_last_leaders(&self) -> Required {
         let leaders = self.state.last_leaders();
         let complete = self.verdicts.iter().filter(|verdict| {

@@ -151,7 +151,7 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
         PgView::Running(_) | PgView::Starting | PgView::Hung => return None,
     }
 
-    // A ballot is replaced only if the member has more WAL now, or if it has become able or unable to lead.
+    // A ballot for this incarnation and data is replaced only if the member has more WAL now, or if it has become able or unable to lead.
     if let Some(ballot) = own_ballot
         && !view.local.has_added_wal_since(ballot)
         && ballot.ineligible.is_some() == ineligible.is_some()

@@ -39,7 +39,7 @@ pub(super) fn before_clients(
             (pg.sync.commits.as_ref() != Some(&alone))
                 .then(|| set_while_asynchronous(view, record, pg, alone))
         }
-        // The server was restarted in its epoch. The standbys must have all that it has recovered.
+        // The quorum is of this epoch: the barrier was passed, or the server has restarted. The standbys must have all its WAL.
         SyncState::Sync(sync) if sync.epoch == record.epoch => {
             let sufficient = pg.sync.commits.as_ref().is_some_and(|commits| {
                 let flushed = is_flushed(pg, commits) || !safety_rules().barrier;
