@@ -66,6 +66,12 @@ pub fn parameter_names(bin_dir: &Path, user_name: &str) -> Option<BTreeSet<Strin
 }
 
 impl Judge<'_> {
+    /// The real server gets the variables that begin with `PG`, too. `ssl_passphrase_command` may need one.
+    pub(super) fn postgres(&self) -> Tool {
+        let postgres = Tool::at(self.bin_dir.join("postgres")).as_user(self.user);
+        postgres.with_environment().env("LC_ALL", "C")
+    }
+
     /// Lets the server read these parameters. Returns its message if it refuses them.
     pub fn refusal(&self, parameters: &[(&str, &str)]) -> io::Result<Option<String>> {
         Ok(self.value("port", parameters)?.err())
@@ -81,8 +87,8 @@ impl Judge<'_> {
             writeln!(file, "{name} = {value}")?;
         }
         // With -C, the server prints a parameter and exits before it uses the data directory.
-        let output = Tool::at(self.bin_dir.join("postgres"))
-            .as_user(self.user)
+        let output = self
+            .postgres()
             .args(["-C", name, "--config-file=/proc/self/fd/0", "-D", "/"])
             .output_with(file.into(), std::time::Duration::MAX)?;
         let log = String::from_utf8_lossy(&output.stderr);

@@ -16,7 +16,6 @@ use nix::unistd::{AccessFlags, Uid, access};
 
 use super::judge::{Judge, messages};
 use super::settings::{boolean, quote, replaces_tls, tls};
-use crate::tool::Tool;
 
 const TIME_LIMIT: Duration = Duration::from_secs(5);
 const MISSING_FILE: &str = "pg_hba.conf";
@@ -158,8 +157,9 @@ impl Trial<'_> {
 
     /// Returns the log of the postmaster.
     fn run(&self, dir: &Path) -> io::Result<String> {
-        let mut postgres = Tool::at(self.judge.bin_dir.join("postgres"))
-            .as_user(self.judge.user)
+        let mut postgres = self
+            .judge
+            .postgres()
             .arg("-D")
             .arg(dir)
             .args(FORCED.split_whitespace().map(|setting| format!("--{setting}")));

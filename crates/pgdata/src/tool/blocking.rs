@@ -11,7 +11,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use super::stall::{Limit, Observer};
 use super::{MAX_STDOUT, Tool};
 
-/// A slow disk or a busy machine does not reach this limit, because the program still runs from time to time.
+/// For a program that sleeps without ever waking up. Time in which it waits for a disk or a CPU does not count.
 const HANG_LIMIT: Duration = Duration::from_secs(60);
 const SHORTEST_PAUSE: Duration = Duration::from_micros(500);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ impl Tool {
 
     /// Like [`Tool::output`], with a standard input, and with a limit for the whole time.
     pub fn output_with(mut self, input: Stdio, time_limit: Duration) -> io::Result<Output> {
-        let hang_limit = Limit::Motionless(tokio::sync::watch::channel(HANG_LIMIT).1);
+        let hang_limit = Limit::Asleep(tokio::sync::watch::channel(HANG_LIMIT).1);
         let limit = self.stall_limit.take().unwrap_or(hang_limit);
         // Unlike a pipe, a file never makes the program wait for its reader.
         let stdout = File::from(memfd_create("stdout", MFdFlags::MFD_CLOEXEC)?);
@@ -85,7 +85,7 @@ mod tests {
     #[test]
     fn program_that_hangs_is_ended() {
         let limit = tokio::sync::watch::channel(Duration::from_millis(200)).1;
-        let error = shell("exec sleep 600").with_hang_limit(limit).output().unwrap_err();
+        let error = shell("exec sleep 600").with_idle_limit(limit).output().unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }
