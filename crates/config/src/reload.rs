@@ -1,11 +1,11 @@
 //! What a reload changes in a running member. The table of keys decides; a test compares [`Config::reloaded`] with it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::schema::keys::{self, ChangeRequires};
 use crate::sections::Config;
 
-const MONITORING_ROLE: &str = "postgresql.authentication.monitoring";
+const ROLES: &str = "postgresql.authentication";
 
 impl Config {
     /// This configuration with those values of `new` that need no restart of Howdah.
@@ -35,28 +35,38 @@ impl Config {
 
     /// The keys in which `new` differs, and which a reload puts in force.
     pub fn changes_by_reload(&self, new: &Self) -> Vec<String> {
-        let changed: BTreeSet<&str> = self.values.changes(&new.values).collect();
-        let mut names = BTreeSet::new();
-        for &path in &changed {
-            let is_reloaded =
-                keys::find(path).is_some_and(|key| key.change_requires == ChangeRequires::Reload);
-            let is_of_renamed_role = path
-                .strip_suffix(".password")
-                .is_some_and(|role| changed.contains(&*format!("{role}.username")));
-            // A change in the contents of a password file shows as a change of the password.
-            let is_only_a_path = path.ends_with(".password_file");
-            if path.starts_with(MONITORING_ROLE) {
-                names.insert(MONITORING_ROLE.to_owned());
-            } else if is_reloaded && !is_of_renamed_role && !is_only_a_path {
-                names.insert(path.to_owned());
+        let is_reloaded = |path: &&str| {
+            keys::find(path).is_some_and(|key| key.change_requires == ChangeRequires::Reload)
+        };
+        let changed = self.values.changes(&new.values).filter(is_reloaded);
+        let is_plain = |path: &&str| !path.starts_with(ROLES) && !path.starts_with("tags.");
+        let mut names: BTreeSet<String> = changed.filter(is_plain).map(str::to_owned).collect();
+
+        // A password can be in a file, and can have been held back by an earlier reload, so the roles themselves are compared.
+        let reloaded = self.reloaded(new.clone());
+        let before = &self.postgresql.authentication;
+        let after = &reloaded.postgresql.authentication;
+        for (key, has_changed) in [
+            ("replication.password", before.replication != after.replication),
+            ("rewind.password", before.rewind != after.rewind),
+            ("monitoring", before.monitoring != after.monitoring),
+        ] {
+            if has_changed {
+                names.insert(format!("{ROLES}.{key}"));
             }
         }
 
+        // Other members see a tag once it is written, even with its default value.
+        names.extend(differing(&self.tags.all, &new.tags.all).map(|tag| format!("tags.{tag}")));
         // The user names the sections of the methods that create data, so the table does not have them.
-        let before = self.postgresql.hooks.all();
-        let after = new.postgresql.hooks.all();
-        let scripts = before.keys().chain(after.keys());
-        names.extend(scripts.filter(|key| before.get(*key) != after.get(*key)).cloned());
+        names.extend(differing(&self.postgresql.hooks.all(), &new.postgresql.hooks.all()).cloned());
         names.into_iter().collect()
     }
+}
+
+fn differing<'a, T: PartialEq>(
+    before: &'a BTreeMap<String, T>,
+    after: &'a BTreeMap<String, T>,
+) -> impl Iterator<Item = &'a String> {
+    before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key))
 }

@@ -105,6 +105,19 @@ fn a_reload_puts_each_key_in_force_that_the_table_promises() {
 }
 
 #[test]
+fn the_password_of_a_renamed_role_is_reported_when_it_takes_effect() {
+    let key = |name: &str| format!("postgresql.authentication.rewind.{name}");
+    let password = (keys::variable(&key("password")), "new");
+    let old = read_all_sections(&[]).unwrap();
+    let renamed =
+        read_all_sections(&[password.clone(), (keys::variable(&key("username")), "other")])
+            .unwrap();
+    assert_eq!(old.changes_by_reload(&renamed), [""; 0]);
+    let with_old_name = read_all_sections(&[password]).unwrap();
+    assert_eq!(old.reloaded(renamed).changes_by_reload(&with_old_name), [key("password")]);
+}
+
+#[test]
 fn only_similar_names_are_suggested() {
     let known = ["listen", "connect_address", "data_dir", "bin_dir"];
     let found = ["lsiten", "datadir", "watchdog", "x"].map(|name| reader::nearest(name, &known));
