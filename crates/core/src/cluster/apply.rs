@@ -37,8 +37,9 @@ impl ClusterState {
         self.feature_level = level;
     }
 
-    /// A counter without a next value. A command increments each counter at most once, except the number of the newest
-    /// timeline: `can_begin_with` and `before_promotion_by_hand` check its limit.
+    /// The counter that has reached its highest value, if there is one. This check before each command prevents an overflow,
+    /// because a command increments each counter at most once. The exception is the number of the newest timeline, whose
+    /// limit `can_begin_with` and `before_promotion_by_hand` check.
     fn exhausted_counter(&self) -> Option<Counter> {
         let renewals = self.leader.as_ref().map_or(0, |record| record.renewals);
         if self.epoch().0 == u64::MAX {

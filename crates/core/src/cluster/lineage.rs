@@ -203,6 +203,7 @@ impl Timelines {
         }
         let shared = Self::shared_end(&chain, position, history);
         match shared {
+            // The data ends on the chain, so it is at most behind.
             Some(end) if position.timeline == end.timeline && position.lsn <= end.lsn => None,
             Some(end) => Some(end),
             None => Some(Position { timeline: chain[0].0, lsn: Lsn(0) }),
@@ -219,6 +220,7 @@ impl Timelines {
     pub fn foreign_from(&self, position: Position, history: &[HistoryEntry]) -> Option<Position> {
         let foreign = !self.is_known(position.timeline)
             || self.differs_from_recorded(position.timeline, history);
+        // The data's last timeline is not the cluster's, so only the WAL before its fork point can be on the chain.
         if foreign && let Some((fork, earlier)) = history.split_last() {
             let begins_at = Position { timeline: fork.timeline, lsn: fork.end };
             return Self::shared_end(&self.chain(), begins_at, earlier);
@@ -295,6 +297,8 @@ impl Timelines {
         if let Some(abandoned) = self.abandoned(history) {
             return Err(HistoryConflict::Abandoned(abandoned));
         }
+        // Each timeline of the history must agree with its record. One without a record must be the new timeline, or a
+        // reserved one, as after a promotion that failed before its timeline was recorded.
         let children = history.iter().skip(1).map(|entry| entry.timeline).chain([timeline]);
         for (parent, child) in history.iter().zip(children) {
             if let Some(known) = self.recorded.get(&child) {
@@ -309,6 +313,7 @@ impl Timelines {
             let epoch = written_in.ok_or(HistoryConflict::Unknown(child))?;
             added.push((child, TimelineRecord { epoch, parent: Some(*parent) }));
         }
+        // A timeline without ancestors is the root of the tree. The loop above has not seen it.
         if history.is_empty() && !self.recorded.contains_key(&timeline) {
             added.push((timeline, TimelineRecord { epoch, parent: None }));
         }

@@ -68,6 +68,7 @@ impl ClusterState {
         if !self.members.contains_key(name) {
             return false;
         }
+        // Before the cluster has its first data, only the member that is providing this data is needed.
         if self.system_identifier().is_none() {
             return matches!(&self.bootstrap, Bootstrap::Granted { member, .. } if member == name);
         }

@@ -142,7 +142,8 @@ impl RecoveryPlan {
         if self.candidates(state).is_empty() {
             return Err(MembershipRefusal::NoSurvivorMayLead);
         }
-        // The leader may have entered maintenance mode after the last entry that the survivors have.
+        // In maintenance mode, a lost leader has no deadline, and may still accept writes. A mere request for the mode
+        // counts, too, because the leader may have entered it after the last entry that the survivors have.
         let has_no_deadline = record.paused || state.pause_wanted;
         if has_no_deadline && !self.survives(&record.holder) && !self.holder_is_stopped {
             return Err(MembershipRefusal::LeaderMayWrite(record.holder.clone()));
@@ -150,6 +151,8 @@ impl RecoveryPlan {
         Ok(())
     }
 
+    /// What the recovery loses. It loses nothing if the candidates meet the election quorum or include a complete member
+    /// (rule S7). Without a quorum, they must include the last leader that may have accepted writes.
     pub fn loss(&self, state: &ClusterState) -> Loss {
         let candidates = self.candidates(state);
         let names: BTreeSet<MemberName> =
@@ -213,7 +216,8 @@ impl ClusterState {
             && self.recovery.as_ref().is_some_and(|recovery| recovery.survivors.contains(member))
     }
 
-    /// Whether the cluster was recovered, and has had no leader since.
+    /// Whether the cluster was recovered, and has had no leader since. A recovery leaves the incarnation 0 in the leader
+    /// record, and the next grant replaces it.
     pub fn awaits_first_election(&self) -> bool {
         self.recovery.is_some()
             && self.leader.as_ref().is_some_and(|record| record.incarnation == Incarnation(0))
@@ -284,6 +288,8 @@ impl ClusterState {
     fn end_old_epochs(&mut self, epoch: Epoch) {
         let waits = safety_rules().recovery_waits;
         if let Some(record) = &mut self.leader {
+            // The lease appears to be held and renewed, so the members wait for a full `ttl` before they open the election
+            // (rules S3 and S12). No member can renew it, because it is evicted and belongs to no guard.
             record.state = if waits { LeaseState::Held } else { LeaseState::Released };
             record.epoch = epoch;
             record.incarnation = Incarnation(0);
@@ -368,10 +374,13 @@ impl ClusterState {
         state
     }
 
-    /// All members join the new group as new nodes.
+    /// A copy of this state for a new group that replaces this one from the time `at` on. All nodes are retired, so all
+    /// members join the new group as new nodes.
     fn successor(&self, group: &NewGroup, at: WallTime, knew_of_pause: bool) -> Self {
         let Succession { first, at: before, group: predecessor, mut founders, .. } =
             self.succession();
+        // Of two groups, the later one prevails (rule S13), so the new one must be later than this one, whatever the clocks
+        // show.
         let at = at.max(WallTime(before.0.saturating_add(1)));
         if self.feature_level >= V0_4_0 {
             let NewGroup { member, node, last_entry, .. } = group.clone();
@@ -389,8 +398,9 @@ impl ClusterState {
         state
     }
 
-    /// Called when a member has recorded its node. The time to live begins again, because until a moment ago, this member
-    /// could have helped the old group to renew a lease.
+    /// Called when a member has recorded its node. An awaited survivor could have helped the old group to renew a lease
+    /// until a moment ago. Its arrival therefore counts as a renewal, so that the members wait for a full `ttl` again
+    /// (rule S12).
     pub(crate) fn note_survivor(&mut self, name: &MemberName) {
         let was_awaited =
             self.recovery.as_mut().is_some_and(|recovery| recovery.awaited.remove(name));

@@ -182,14 +182,14 @@ impl Settings {
         Duration::from_millis(self.ttl_ms)
     }
 
-    /// How long a renewal is valid. A delay after the lease would only prolong the outage, because the guard has killed
-    /// PostgreSQL by then.
+    /// How long a renewal is valid. A longer `failover_delay` extends the lease itself: a delay after the lease would only
+    /// prolong the outage, because the guard has killed PostgreSQL by then.
     pub fn lease_ms(&self) -> u64 {
         self.ttl_ms.max(self.failover_delay.ms)
     }
 
-    /// `None` if elections wait for the lease. That is the default with asynchronous replication, where a needless
-    /// failover loses commits.
+    /// For how long the leader may be silent until an early election opens; `None` if elections wait for the lease. Waiting
+    /// is the default with asynchronous replication, where a needless failover loses commits.
     pub fn failover_after(&self) -> Option<Duration> {
         if !self.failover_delay.is_none() {
             return None;
@@ -199,6 +199,7 @@ impl Settings {
             None if self.synchronous_mode == Mode::Off => return None,
             None => self.timings().failover_after,
         };
+        // A time below the minimum, such as 0, switches early elections off. So does one that is not shorter than `ttl`.
         (FAILOVER_AFTER_MIN..self.ttl()).contains(&time).then_some(time)
     }
 

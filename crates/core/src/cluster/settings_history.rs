@@ -69,6 +69,8 @@ impl SettingsHistory {
     pub fn slot_is_new(&self, name: &str, epoch: Epoch) -> bool {
         match self.slots.get(name) {
             Some(state) => *state == SlotState::Awaited,
+            // A slot without an entry in `slots_since` dates from the creation of the cluster, whose first leader has epoch
+            // 1.
             None => epoch <= self.slots_since.get(name).copied().unwrap_or_default().max(Epoch(1)),
         }
     }

@@ -101,6 +101,8 @@ impl ClusterState {
     pub fn site_may_follow_source(&self, member: &MemberName) -> bool {
         let staying =
             |site: &str| self.servers_at(site).filter(|name| !self.is_leaving(name)).count();
+        // The standby leader stays at the active site while that site has a server that is not leaving. `None` permits any
+        // site.
         let site = match self.active_site() {
             Some(active) => Some(active).filter(|site| staying(site) > 0),
             None if self.standby_leader().is_some() => None,
@@ -134,6 +136,7 @@ impl ClusterState {
         (leads || is_last) && others.any(|(_, other)| other.tags.site() != tags.site())
     }
 
+    /// Whether the tag `site` names the site of a member. Before version 0.4.0, it was one of the user's own tags.
     fn tag_names_sites(&self) -> bool {
         self.feature_level >= V0_4_0 && !self.has_own_site_tag
     }
@@ -158,6 +161,7 @@ impl ClusterState {
 
     /// Called before the feature level becomes `level`. The user's own tag stays without a meaning until no member has it.
     pub(super) fn note_own_site_tag(&mut self, level: u32) {
+        // The flag can be set only when the cluster reaches level 5. Afterwards, it can only be cleared.
         if level >= V0_5_0 && (self.feature_level < V0_5_0 || self.has_own_site_tag) {
             self.has_own_site_tag = self.ignores_site_tag();
         }
@@ -196,10 +200,13 @@ impl ClusterState {
             let active = self.site_of(leader).or(self.active_site()).map(str::to_owned);
             self.sites = Some(Sites { active, next: None });
         }
+        // Only a leader whose lease is held, and whose epoch is not being ended, can change the active site.
         let Some(record) = self.held().filter(|record| !record.evicted) else { return };
         let holder = record.holder.clone();
         let site = self.site_of(&record.holder).map(str::to_owned);
         let is_open = self.timelines.recorded_by(record.epoch).is_some() && !self.barrier_pending();
+        // The leader cannot admit clients yet. If it is at another site, that site is only the next one, so the active site
+        // can still take the lease back.
         if !is_open && safety_rules().site_moves_last {
             return self.permit_site_of(&holder);
         }

@@ -187,7 +187,8 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
-    /// Whether the cluster is new, and no standby has been synchronous yet. The first leader needs two changes to admit clients.
+    /// Whether the cluster is new, and no standby has been synchronous yet. The first leader needs two changes of
+    /// `SyncState` to admit clients, so a generation of up to 2 does not mean that a standby was lost.
     pub fn awaits_first_standby(&self) -> bool {
         self.epoch() == Epoch(1) && matches!(self.sync, SyncState::Async { generation: ..=2, .. })
     }

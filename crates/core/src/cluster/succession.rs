@@ -64,6 +64,7 @@ impl Succession {
         };
         match (self.overruled.get(&other.group), other.overruled.get(&self.group)) {
             (None, None) => self.first == other.first && order(self) > order(other),
+            // An operator has chosen between the two groups. If each was chosen once, the later choice counts.
             (own, theirs) => own > theirs,
         }
     }
@@ -175,6 +176,7 @@ impl ClusterState {
         let rival = Rival { has_dismissed_us, ..rival(theirs, &greeting.member, greeting) };
         let is_usurper =
             self.is_usurper(own, greeting) && !ours.overruled.contains_key(&theirs.group);
+        // This group should not have been founded: the other one rejects it, or still runs and counts on this member.
         if has_dismissed_us || is_usurper {
             // A group that has no data yet loses nothing by giving way.
             return Some(if ours.awaits_data {
@@ -222,7 +224,7 @@ impl ClusterState {
         Reaction::Join(theirs.clone())
     }
 
-    /// Those since the last group that both have in common.
+    /// The founders of the other group and its ancestors that are not among those of this group, oldest first.
     fn other_founders<'a>(&'a self, theirs: &'a Succession) -> impl Iterator<Item = &'a Founder> {
         let ours = self.recovery.as_ref().map_or(&[][..], |recovery| &recovery.founders);
         theirs.founders.iter().filter(|founder| !ours.contains(founder))
@@ -231,10 +233,14 @@ impl ClusterState {
     /// Whether this group may have accepted writes after an operator had declared its end. Later recoveries of the other
     /// side say nothing about this one.
     fn has_outlived(&self, own: Own<'_>, theirs: &Succession) -> bool {
+        // An operator has chosen the other group over this one. This group needs some time to learn that, so only a renewal
+        // after that time contradicts the choice.
         if let Some(chosen_at) = theirs.overruled.get(&self.cluster_id) {
             return self.last_renewal > Some(*chosen_at + NOTICE);
         }
         let first = self.other_founders(theirs).next();
+        // A leader in maintenance mode can write without a renewal. That contradicts the operator unless the mode was known
+        // when the other group was founded (rule S13).
         let has_no_deadline =
             self.held().is_some_and(|record| record.paused && record.holder == *own.member);
         let was_overlooked = first.is_some_and(|founder| !founder.knew_of_pause);
@@ -242,6 +248,7 @@ impl ClusterState {
             || has_no_deadline && was_overlooked
     }
 
+    /// Whether the other group was founded on a machine that this group has removed or replaced (rule S13).
     fn has_dismissed_founder(
         &self,
         theirs: &Succession,
@@ -274,6 +281,7 @@ impl ClusterState {
     }
 }
 
+/// Describes `group` as a rival. The renewal in the greeting applies to it only if the sender belongs to this group.
 fn rival(group: &Succession, member: &MemberName, greeting: &Greeting) -> Rival {
     let is_theirs =
         greeting.standing.group.as_ref().is_some_and(|succession| succession.group == group.group);

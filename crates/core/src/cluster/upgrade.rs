@@ -18,11 +18,12 @@ use crate::text::Diagnostic;
 pub struct Upgrades {
     /// How many attempts have begun, to upgrade or to undo. It is also the id of the last one.
     pub begun: u64,
-    /// It ends with the lease under which it has begun.
+    /// The attempt to upgrade that is in progress. It ends with the lease under which it has begun.
     pub attempt: Option<Attempt>,
     /// The last attempt that has succeeded.
     pub last: Option<Upgraded>,
-    /// While `last` is being undone, all members are fenced. These stay fenced afterwards.
+    /// Set while `last` is being undone, which fences all members. It contains the members that were fenced before, and that
+    /// stay fenced afterwards.
     pub undoing: Option<BTreeSet<MemberName>>,
     /// The system identifiers that the cluster's data has had in other versions.
     pub retired: BTreeSet<u64>,

@@ -129,13 +129,15 @@ impl<'a> Group<'a> {
         self.state.tombstones.contains(&node.id)
     }
 
-    /// A new node can join just before its member is removed.
+    /// Retires a node whose member was removed. The removal retires only the recorded node, and a new node of that member
+    /// can have joined just before.
     fn retire_node(&self) -> Option<VoterStep> {
         let is_left = |node: &&Node| self.state.membership.removed.contains(&node.member);
         let node_id = self.nodes.iter().filter(is_left).find(|node| !self.is_retired(node))?.id;
         Some(VoterStep::Propose(Box::new(RetireNode { node_id }.into())))
     }
 
+    /// The next step towards the wanted voters. No change begins unless a majority of the wanted voters responds.
     fn change_voters(&self) -> Option<VoterStep> {
         let wanted = self.wanted();
         let responding = wanted.iter().filter(|node| node.responds());
@@ -149,13 +151,16 @@ impl<'a> Group<'a> {
         if after.contains(&self.leader) {
             return Some(VoterStep::SetVoters(after));
         }
+        // The Raft leader is to lose its vote, so it first hands over to a voter that stays and responds. If there is none,
+        // the wanted nodes get their votes first, and the Raft leader keeps its own until then.
         Some(match responding.filter(|node| node.votes).max_by_key(|node| node.has_log) {
             Some(successor) => VoterStep::HandOver(successor.id),
             None => VoterStep::SetVoters(&after | &BTreeSet::from([self.leader])),
         })
     }
 
-    /// The site of a new node is unknown until its member has a record.
+    /// Whether the member stays in the cluster, and is at a site that votes (rule T1). If only one site votes, a new node
+    /// must wait until its member has a record, because its site is unknown until then.
     fn may_vote(&self, member: &MemberName) -> bool {
         let state = self.state;
         !state.is_leaving(member)
@@ -183,6 +188,8 @@ impl<'a> Group<'a> {
         candidates
     }
 
+    /// The nodes that should vote. They are chosen one at a time, because the rank of a node depends on the sites and zones
+    /// of those that were chosen before it.
     fn wanted(&self) -> Vec<&'a Node> {
         let mut candidates = self.candidates();
         // A Raft leader of an older version gives a vote to every node, and would undo each change.
@@ -210,7 +217,8 @@ impl<'a> Group<'a> {
         chosen
     }
 
-    /// While the node of a member is being replaced, the other voters keep their votes, even if their number is even.
+    /// The number of voters to choose among these candidates. It is normally odd. However, while the node of a member is
+    /// being replaced, the other voters keep their votes, even if their number is even.
     fn size(&self, candidates: &[&Node]) -> usize {
         let membership = &self.state.membership;
         let staying = self.state.all_members().filter(|(name, _)| self.may_vote(name)).count();
@@ -278,6 +286,8 @@ impl<'a> Group<'a> {
         retired.find(|node| !node.votes).map(|node| VoterStep::DropNode(node.id))
     }
 
+    /// The next command for the log: one that records the present voters, or else one that removes a leaving member that has
+    /// no vote and is no longer needed (rule S11).
     fn command(&self) -> Option<VoterStep> {
         let state = self.state;
         let at = WallTime::default();

@@ -19,7 +19,7 @@ pub struct Changes {
     /// How long the new members may take to become ready.
     pub wait_ms: u64,
     pub settings: Option<ChangeSettings>,
-    /// Its passwords are verifiers.
+    /// The roles and databases. The passwords of the roles are stored as verifiers.
     pub objects: Objects,
     pub removed: BTreeSet<MemberName>,
     /// PostgreSQL is restarted where a parameter needs it.
@@ -70,7 +70,7 @@ impl Stage {
     }
 }
 
-/// The state keeps it after its end, without the changes, so that a client can read the result.
+/// A `howdah apply`. The state keeps this record after the end, without the changes, so that a client can read the result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applying {
     /// The command that began it. Its id is that of the procedure.

@@ -51,8 +51,8 @@ levels!(enum Job {
 });
 
 impl Job {
-    /// Whether it ends within moments. An operator's command waits for such a job; any other job makes the
-    /// command fail with the job's name.
+    /// Whether the job ends within moments. An operator's command waits for such a job; any other job makes the command fail
+    /// with the job's name.
     pub fn is_short(self) -> bool {
         match self {
             Self::Promise | Self::Follow | Self::AdmitClients | Self::Prepare | Self::Sync => true,

@@ -108,7 +108,7 @@ impl Activity {
         }
     }
 
-    /// Whether it ends when the cluster is recovered without these members.
+    /// Whether the activity ends when the cluster is recovered without the `lost` members.
     pub fn ends_without(&self, lost: &BTreeSet<MemberName>) -> bool {
         match self {
             Self::Restore(run) | Self::Backup(run) => lost.contains(&run.runner),
@@ -153,11 +153,14 @@ impl ClusterState {
         !self.activities().any(|activity| activity.refuses(request))
     }
 
-    /// The answer of the log, which at each feature level is that of its release. Returns the activities to cancel.
+    /// Decides whether the log accepts a request, and returns the activities that the request cancels. Members of two
+    /// releases must get the same result, so a newer refusal or cancellation applies only from the feature level of its
+    /// release on.
     pub(super) fn admit_to_log(
         &self,
         request: ActivityRequest,
     ) -> Result<Vec<Activity>, Rejection> {
+        // The refusals that are marked with level 4 apply at all lower levels, too.
         let level = self.feature_level.max(V0_4_0);
         let mut cancelled = Vec::new();
         for activity in self.activities() {
@@ -174,6 +177,7 @@ impl ClusterState {
     pub(super) fn cancel(&mut self, activity: &Activity, entry: Entry, at: WallTime) {
         match activity {
             Activity::Restore(run) | Activity::Backup(run) => {
+                // No request has the ruling `Cancel` for such a task, so this is a recovery that has lost the runner.
                 let cause = Diagnostic(format!("{} was declared lost", run.runner));
                 end_backup_task(self, entry, Err(cause), at);
             }

@@ -24,6 +24,8 @@ impl Requested {
         *self == Self::default()
     }
 
+    /// Notes the beginning of an operator's command. Only the last request of the chart's Job counts, so a request that
+    /// changes neither the settings nor the members clears the recorded time.
     pub(crate) fn note(&mut self, audit: &Audit, is_of_chart: bool) {
         if matches!(audit.operation, Operation::Drill(_)) {
             self.drill_at = Some(audit.at);

@@ -64,7 +64,8 @@ impl Scheduled {
         group
     }
 
-    /// When `me` removes the entry. A member does so only if those before it in the group have not.
+    /// The time at which `me` tries to remove the entry from the schedule. The members of its group take turns, so that each
+    /// acts only if those before it have not. Any other member waits until it is too late to carry out the operation.
     pub fn due_for(&self, me: &MemberName, schedule: &[Self]) -> WallTime {
         let place = self.group(schedule).iter().position(|scheduled| scheduled.member == *me);
         let wait_ms = place.map_or(2 * MAX_DELAY_MS, |place| place as u64 * TURN_MS);

@@ -146,13 +146,13 @@ impl SequenceKind {
 /// What the member of a step must achieve.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SequenceTask {
-    /// If it leads, it switches over to the best candidate, and becomes a standby that streams.
+    /// If the member leads, it switches over to the best candidate, and becomes a standby that streams.
     HandOver,
-    /// If it does not lead, the leader switches over to it.
+    /// If the member does not lead, the leader switches over to it.
     TakeOver,
-    /// It streams, or leads.
+    /// The member streams, or leads.
     CatchUp,
-    /// As a standby, it has replayed the WAL that the leader had written when the step began.
+    /// As a standby, the member has replayed the WAL that the leader had written when the step began.
     Replay,
     RestartPostgres {
         /// 0 for the cluster's limit for a start.

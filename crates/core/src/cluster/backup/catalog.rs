@@ -44,8 +44,10 @@ pub struct Segments {
 impl Segments {
     /// Adds one segment, or several consecutive ones of which none is there yet.
     pub fn insert(&mut self, first: Position, bytes: u64) {
+        // If an earlier run reaches the new segments, they extend that run.
         let (start, end) = self.last_run_from(first).filter(|(_, end)| *end >= first.lsn).unzip();
         let next = Lsn(first.lsn.0.saturating_add(bytes)).max(end.unwrap_or_default());
+        // If another run begins right after them, the two are joined.
         let end = self.runs.remove(&Position { lsn: next, ..first }).unwrap_or(next);
         self.runs.insert(start.unwrap_or(first), end);
     }
@@ -55,6 +57,7 @@ impl Segments {
         let Some((start, end)) = run else { return };
         self.runs.remove(&start);
         let next = Position { lsn: Lsn(segment.lsn.0.saturating_add(segment_size)), ..segment };
+        // The parts of the run before and after the segment remain, unless they are empty.
         let parts = [(start, segment.lsn), (next, end)];
         self.runs.extend(parts.into_iter().filter(|(start, end)| start.lsn < *end));
     }
@@ -66,6 +69,7 @@ impl Segments {
     /// The first of these segments in `range` that `other` lacks.
     pub fn first_missing_in(&self, other: &Self, range: &Range<Position>) -> Option<Position> {
         self.runs.iter().find_map(|(start, end)| {
+            // The search begins at the first segment of this run in `range`, and skips what `other` has from there on.
             let mut segment = range.start.max(*start);
             if let Some((_, covered)) = other.last_run_from(segment) {
                 segment.lsn = segment.lsn.max(covered);
@@ -113,6 +117,8 @@ impl Catalog {
     /// How far the WAL of this history is complete, beginning at `from`.
     pub fn reach(&self, path: &WalPath, from: Lsn) -> Reach {
         let mut missing = path.segment(from);
+        // Each iteration skips one run of stored segments. A former leader may have stored segments past the fork point, so
+        // a run counts only as far as its timeline belongs to this history.
         while let Some((_, end)) = self.segments.last_run_from(missing)
             && end > missing.lsn
         {
@@ -124,11 +130,14 @@ impl Catalog {
 
     /// Whether later WAL of this history was archived, so that the missing segment is not simply the end of the archive.
     fn continues_after(&self, path: &WalPath, missing: Position) -> bool {
+        // If the archive's position is on this history, exactly the segments before it must be in the store. Later ones are
+        // stored in any order, so a hole among them is no gap.
         if let Some(until) = self.archived_until
             && path.segment(until.lsn) == until
         {
             return missing.lsn < until.lsn;
         }
+        // Without such a position, any stored segment of this history after the missing one shows a gap.
         self.segments.runs.iter().any(|(start, end)| {
             let on_path = path.segments_of(start.timeline);
             start.lsn.max(on_path.start).max(missing.lsn) < on_path.end.min(*end)

@@ -71,6 +71,7 @@ fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Opt
 
     // The store needs a new base, for example after a gap in its WAL.
     if archive.needs_backup {
+        // A failed run with attempts left was handled above, so an automatic one has used all of them.
         let is_exhausted = failed_run.is_some_and(|run| run.attempt > 0);
         let pause_ms = if is_exhausted { LONG_PAUSE_MS } else { RETRY_PAUSE_MS };
         return has_waited(pause_ms).then_some(Due { task: BACKUP, slot: None, attempt: 1 });
@@ -90,14 +91,16 @@ pub struct RunnerCandidate {
     pub name: MemberName,
 }
 
-/// Commits wait for a synchronous standby, so the others come first. The last attempt is that of the leader, which
-/// needs no other member. A standby that is not fit to lead could store damaged pages, or fail a drill.
+/// Chooses the member that runs this attempt of a task. Each attempt goes to the next standby. Commits wait for a
+/// synchronous standby, so the others come first. The leader makes the last attempt, because it needs no other member, and
+/// any attempt for which no standby is left.
 pub fn runner(
     state: &ClusterState,
     mut standbys: Vec<RunnerCandidate>,
     leader: &MemberName,
     attempt: u32,
 ) -> MemberName {
+    // A standby that is not fit to lead could store damaged pages, or fail a drill.
     standbys.retain(|standby| state.is_fit(&standby.name));
     standbys.sort();
     let nth = attempt.saturating_sub(1) as usize;

@@ -88,6 +88,8 @@ impl WalPath {
             if let Some(end) = self.end_of(next.timeline) {
                 return self.segment(next.lsn.min(end));
             }
+            // The timeline of `next` is not a part of this history. Only the WAL before its fork point can be, so the search
+            // continues on its parent.
             let parent = timelines.recorded.get(&next.timeline).and_then(|record| record.parent);
             match parent.filter(|parent| parent.timeline < next.timeline) {
                 Some(fork) => {

@@ -75,6 +75,7 @@ impl Apply for GrantToken {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, token } = self;
         match state.tokens.get(&name) {
+            // A repeated copy of the command succeeds, but another token must not take the name.
             Some(known) if *known == token => return Ok(()),
             Some(_) => return Err(Rejection::TokenThere(name)),
             None if state.tokens.len() >= TOKENS_MAX => return Err(Rejection::TooManyTokens),

@@ -35,6 +35,7 @@ impl Apply for BeginApply {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let audit = self.audit.clipped();
         let changes = *self.changes;
+        // A repeated copy of the command must not send the procedure back to its first stage.
         if state.applying.as_ref().is_some_and(|applying| applying.audit.id == audit.id) {
             return Ok(());
         }
@@ -76,7 +77,8 @@ impl Apply for AdvanceApply {
             .filter(|applying| applying.audit.id == id && applying.stage == seen);
         let Applying { audit, mut changes, progressed_at, .. } =
             running.ok_or(Rejection::SequenceChanged)?.clone();
-        // The restarts of a large cluster can take hours.
+        // The restarts of a large cluster can take hours, so in their stage the time counts from the last progress of their
+        // sequence.
         let restarts =
             state.sequence.as_ref().filter(|sequence| seen == Stage::Restarting(sequence.id));
         let progressed_at = restarts.map_or(progressed_at, |sequence| sequence.progressed_at);
@@ -92,6 +94,8 @@ impl Apply for AdvanceApply {
             })))
             .apply(state, entry)?;
         } else if let Some(mut change) = changes.settings.take_if(|_| next == Stage::Settings) {
+            // The stage `Settings` begins. If the new settings are rejected, for example because another change came first,
+            // this command still succeeds, and ends the procedure with that error.
             change.at = at;
             if let Err(why) = change.apply(state, entry) {
                 next = Stage::Ended(Err(OperationError::Rejected(why)));

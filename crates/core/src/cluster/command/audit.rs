@@ -62,6 +62,7 @@ impl Apply for EndAudit {
         let Self { id, end } = self;
         let known = state.audits.iter_mut().rev().find(|audit| audit.id == id);
         let audit = known.ok_or(Rejection::NoSuchAudit)?;
+        // The end is recorded only once, so a repeated command changes nothing.
         if audit.end.is_some() {
             return Ok(());
         }
@@ -90,6 +91,7 @@ impl Apply for EndAudit {
     }
 }
 
+/// Adds an entry to the audit log, unless it has one with this id, and keeps the log within its limit.
 fn begin(state: &mut ClusterState, audit: Audit) {
     if state.audits.iter().any(|known| known.id == audit.id) {
         return;

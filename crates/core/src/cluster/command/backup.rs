@@ -119,6 +119,7 @@ fn running(state: &ClusterState, id: u64) -> Result<&Run, Rejection> {
 fn begin(state: &mut ClusterState, entry: Entry, run: Run) -> Result<(), Rejection> {
     let is_restore = matches!(run.task, StoreTask::Restore(_));
     archive(state, run.store.as_deref())?;
+    // Another task or another epoch has begun since the proposer saw the state.
     if Some(run.id) != state.backups.begun.checked_add(1) || run.epoch != state.epoch() {
         return Err(Rejection::Backup(BackupConflict::Outdated));
     }
@@ -156,10 +157,12 @@ pub(in crate::cluster) fn end(
     if let Err(cause) = &mut result {
         clip(&mut cause.0);
     }
+    // A restore has fenced all members. Only those that were fenced before it remain so.
     if let Some(restoring) = state.backups.restoring.take() {
         state.fenced = restoring.fenced_before;
     }
-    // With two stores, the position tells which one has got the gap.
+    // The event of a gap does not name its store. With two stores, the position of the gap tells whether the event concerns
+    // the store of this task.
     let own_gap = state.backups.archive_in(run.store.as_deref()).and_then(|archive| archive.gap);
     let is_own = |from| !state.backups.has_two_stores() || own_gap == Some(from);
     let gap_at = state
@@ -172,7 +175,8 @@ pub(in crate::cluster) fn end(
         .iter()
         .rfind(|event| matches!(event.detail, EventDetail::BackupTaskBegun(_)))
         .map(|event| event.index);
-    // A gap that arose during the backup can be after its start.
+    // A successful full backup is a new base for restores, unless a gap was recorded while it ran: that gap can be in the
+    // WAL after the backup's start.
     let repairs = run.task == BACKUP && result.is_ok() && (gap_at.is_none() || gap_at < begun_at);
     if repairs && let Ok(archive) = archive(state, run.store.as_deref()) {
         archive.needs_backup = false;
@@ -182,6 +186,8 @@ pub(in crate::cluster) fn end(
     entry.record(state, at, &run.runner, event);
     let results = &mut state.backups.results;
     results.push_back(Ended { run, at, result });
+    // If there are too many results, the oldest one that has a newer one of its kind is removed. The last success and the
+    // last failure of each kind of task in each store thus remain.
     if results.len() > RESULTS_KEPT {
         let kind = |ended: &Ended| {
             (std::mem::discriminant(&ended.run.task), ended.result.is_ok(), ended.run.store.clone())

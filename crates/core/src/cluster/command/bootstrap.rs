@@ -33,6 +33,7 @@ impl Apply for GrantBootstrap {
                 return Err(Rejection::Bootstrap(BootstrapConflict::Finished));
             }
         };
+        // Several members can propose the same attempt. Only the first of these proposals gets the grant.
         if Some(attempt) != last.checked_add(1) {
             let conflict = BootstrapConflict::InProgress { attempt: last };
             return Err(Rejection::Bootstrap(conflict));
@@ -82,6 +83,8 @@ impl Apply for FinishBootstrap {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { attempt, member, incarnation, system_identifier, position, history, at } = self;
         let granted = Bootstrap::Granted { attempt, member: member.clone(), incarnation };
+        // Only the holder of the present grant may provide the data. A standby cluster ends its bootstrap with a promotion
+        // instead.
         if state.bootstrap != granted || state.is_standby_cluster() {
             return Err(Rejection::Bootstrap(BootstrapConflict::OtherAttempt));
         }

@@ -35,6 +35,7 @@ impl Apply for OpenElection {
         if let Some(election) = &state.election {
             return Err(Rejection::ElectionOpen(election.epoch));
         }
+        // After a recovery, a survivor that has not joined yet could still help the old group to renew a lease (rule S12).
         let awaited = state.awaited_survivors();
         if !awaited.is_empty() {
             return Err(Rejection::SurvivorsMissing(awaited));
@@ -141,12 +142,15 @@ impl Apply for CastBallot {
 /// Whether the data is the cluster's, although the member has not recorded this yet, or has nothing to compare it with.
 /// A place in the election quorum proves nothing, because a member gets it before it streams.
 fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) -> bool {
+    // The only server of a cluster has no other data with which it could compare its own.
     if state.members.len() == 1 {
         return true;
     }
     let last_start = state.changes.iter().rev().find_map(|change| Some((change, change.timeline?)));
     let Some((change, (timeline, lsn))) = last_start else {
-        // A standby leader can fail between the log's decision and the start of its timeline.
+        // No leader has begun a timeline yet. This happens if a standby leader fails between its promotion in the log and
+        // the start of its timeline. Its data is the cluster's if it still ends at the position that the promotion has
+        // recorded.
         let promotion = ChangeReason::Bootstrap { position: ballot.position };
         return state.feature_level >= V0_5_0
             && state
@@ -199,6 +203,8 @@ impl Apply for CloseElection {
         let election = election.ok_or(Rejection::NoElection(epoch))?;
         let count = count(state, &election);
         let winner = count.winner.clone()?;
+        // A further ballot has changed the winner since the proposer decided not to wait any longer, so it must decide
+        // again.
         if expected.is_some_and(|expected| expected != winner) {
             return Err(Rejection::OtherWinner(winner));
         }
@@ -221,6 +227,8 @@ impl Apply for CloseElection {
         adopt_history(state, &election, ballot);
         let missing_standbys = missing_votes(state, &election);
         let epoch = grant(state, winner.clone(), incarnation);
+        // An operator has allowed data loss, so the election has ignored the recorded quorum. That quorum ends here, and
+        // replication is asynchronous until the winner records a new one.
         if let Some(missing) = missing_standbys {
             state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
             entry.record(state, at, &winner, EventDetail::ElectedWithoutQuorum { missing });
@@ -249,6 +257,8 @@ fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot)
     let by_hand = before_promotion_by_hand(state, winner);
     let Ballot { position, history, .. } = by_hand.as_ref().map_or(winner, |(before, _)| before);
     let reach = state.timelines.reach(*position, history);
+    // The winner may lack WAL that was acknowledged. Later elections must not require a position that the cluster has given
+    // up.
     if election.allow_data_loss || reach < state.acknowledged {
         state.acknowledged = None;
     }
@@ -260,12 +270,16 @@ fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot)
     {
         record.wal_lsn = record.wal_lsn.min(reach.lsn);
     }
+    // An operator has chosen data of unknown origin, so the other members may have different WAL at the same positions.
     if winner.unknown_origin {
         state.foreign_data_since = Some(election.epoch);
     }
     state.timelines.continue_from(*position, history);
+    // The winner's data is on a timeline that the log has not granted. The log must know this timeline and its ancestors
+    // before it can record the history of the winner's next one.
     if let Some((_, timeline)) = by_hand {
-        // After a recovery, the numbers of its ancestors can be below the next free one.
+        // A recovery has skipped numbers, so an unknown ancestor can be below the next free number, where the last call of
+        // `reserve_up_to` would miss it.
         for ancestor in winner.history.iter().map(|entry| entry.timeline) {
             if state.recovery.is_some() && !state.timelines.is_known(ancestor) {
                 state.timelines.reserve_up_to(ancestor, election.epoch);
@@ -359,7 +373,8 @@ impl Apply for Failover {
         }
         if let Some(candidate) = &request.candidate {
             eligible_by_state(state, candidate)?;
-            // A recovery allows data loss, but only this request could allow the data of a lost member.
+            // The election after a recovery allows data loss, but only among the survivors. The data of a lost member is of
+            // unknown origin (rule S12), so a request that names such a member must itself allow data loss.
             let is_recovering =
                 state.members.keys().any(|name| state.is_survivor_before_election(name));
             let is_lost = is_recovering && !state.is_survivor_before_election(candidate);
@@ -376,6 +391,7 @@ impl Apply for Failover {
             holder_is_stopped: request.holder_is_stopped,
         };
         let candidate = request.candidate.clone().unwrap_or_default();
+        // An operator who allows data loss also ends the wait for the survivors of a recovery.
         if allow_data_loss {
             state.end_recovery();
         }
@@ -385,12 +401,14 @@ impl Apply for Failover {
         }
         match state.election.as_mut() {
             Some(election) => {
+                // An election is open already. The request changes its conditions, and all ballots remain valid.
                 election.preferred = request.candidate.or(election.preferred.take());
                 election.allow_data_loss |= request.allow_data_loss;
                 election.is_requested = state.feature_level >= V0_4_0;
             }
             None => {
                 if let Some(record) = state.leader.as_mut() {
+                    // The holder's renewals are rejected from now on. The request is kept for the election that follows.
                     record.evicted = true;
                 }
                 state.switchover = None;

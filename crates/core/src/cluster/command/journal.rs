@@ -86,14 +86,18 @@ impl Apply for RecordOutage {
     fn stamp(&mut self, _: WallTime) {}
 }
 
+/// The last leader before the epoch `before` that has begun a timeline, and so may have accepted writes.
 fn last_writer(state: &ClusterState, before: Epoch) -> Option<Term> {
     let change =
         state.changes.iter().rfind(|change| change.epoch < before && change.timeline.is_some())?;
     Some(Term { leader: change.to.clone(), epoch: change.epoch })
 }
 
+/// The acknowledged writes that this change of leader may have lost.
 fn loss(change: &Change) -> OutageLoss {
     let bytes = change.timeline.map_or(0, |(_, fork)| change.former_wal_lsn.bytes_since(fork));
+    // A leader that has succeeded itself, and has continued from its last reported position or a later one, has lost
+    // nothing.
     let is_same = change.from.as_ref() == Some(&change.to) && bytes == 0;
     match change.kind {
         ChangeKind::Restore => OutageLoss::AfterRestoreTarget,
@@ -133,6 +137,7 @@ fn steps(state: &ClusterState, outage: &Outage) -> Vec<Event> {
         K::Bootstrap | K::Rights | K::Order | K::Config | K::Outage | K::Drill => false,
     };
     let mut steps: Vec<Event> = state.events.iter().filter(is_step).cloned().collect();
+    // If there are too many steps, those in the middle are dropped.
     let surplus = steps.len().saturating_sub(MAX_STEPS);
     steps.drain((MAX_STEPS / 2).min(steps.len())..(MAX_STEPS / 2 + surplus).min(steps.len()));
     steps
@@ -145,7 +150,7 @@ fn is_step_of_upgrade(detail: &EventDetail) -> bool {
     )
 }
 
-/// A more precise cause than the observed one.
+/// The cause of an outage according to the log, if that is more precise than the cause that the members have observed.
 fn cause_in_log(outage: &Outage, changes: &[&Change]) -> Option<OutageCause> {
     let details = || outage.steps.iter().map(|event| &event.detail);
     if changes.iter().any(|change| change.kind == ChangeKind::Restore) {
@@ -164,7 +169,7 @@ fn cause_in_log(outage: &Outage, changes: &[&Change]) -> Option<OutageCause> {
     if matches!(outage.cause, OutageCause::NoMajority | OutageCause::AllStopped) {
         return None;
     }
-    // A request that came during the outage is its repair.
+    // A switchover or a failover that was requested after the outage had begun is not its cause, but an attempt to end it.
     let is_late_request = |event: &Event| {
         matches!(
             event.detail,

@@ -134,6 +134,8 @@ impl Apply for Release {
         let suspends = reason == ReleaseReason::GuardEnded && state.feature_level >= V0_2_0;
         let paused = state.pause_wanted && !suspends;
         let record = held_record(state, epoch)?;
+        // The holder has renewed the lease since it proposed this release, so its PostgreSQL may accept writes again
+        // (rule S5).
         if record.renewals != renewals {
             return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
         }
@@ -195,6 +197,7 @@ impl Apply for RecordTimeline {
             return Err(Rejection::OtherTimeline { given: timeline, reserved: record.reserved });
         }
         let holder = record.holder.clone();
+        // This epoch has recorded the timeline already, so a repeated command changes nothing.
         if state.timelines.recorded.get(&timeline).is_some_and(|known| known.epoch == epoch) {
             return Ok(());
         }

@@ -36,6 +36,7 @@ impl Apply for SetPause {
             return Ok(());
         }
         state.pause_wanted = paused;
+        // While no lease is held, no renewal can carry out the request, so it takes effect at once.
         if let Some(record) =
             state.leader.as_mut().filter(|record| record.state != LeaseState::Held)
         {

@@ -98,6 +98,7 @@ impl Apply for UpsertMember {
             return Err(Rejection::MustKeepSite(name));
         }
         state.note_site(&name, &member.tags);
+        // The new record must not undo the tags that the beginning of the member's removal has set.
         if state.is_leaving(&name) {
             member.tags = member.tags.leaving();
         }
@@ -111,6 +112,8 @@ impl Apply for UpsertMember {
             None => EventDetail::MemberJoined { postgres_address: member.postgres_address.clone() },
         };
         let replaced = matches!(event, EventDetail::MemberReplaced { .. });
+        // If a new node takes the leader's name, the former node may be on another machine, where its PostgreSQL is still
+        // running.
         if let Some(record) = state.leader.as_mut().filter(|record| record.holder == name) {
             record.node_replaced |= replaced && required >= V0_2_0;
         }
@@ -166,6 +169,8 @@ impl Apply for UpsertWitness {
     }
 }
 
+/// Rejects the record of a retired node, of a removed member, or of a version that is too old for the cluster's feature
+/// level.
 fn check_record(
     state: &ClusterState,
     name: &MemberName,

@@ -21,7 +21,7 @@ impl RecordNotification {
     /// Whether the state has this already. A member that was cut off reports the same problem as the others.
     pub fn is_known(&self, state: &ClusterState) -> bool {
         match (state.journal.notified.get(&self.key), &self.problem) {
-            // Errors are sorted first.
+            // A known problem is news only if it has become more severe. `Error` is the lowest value of `Severity`.
             (Some(known), Some(new)) => known.severity <= new.severity,
             (known, new) => known.is_none() && new.is_none(),
         }

@@ -65,6 +65,7 @@ impl Apply for AdvancePromotion {
                 state.bootstrap = Bootstrap::Granted { attempt, member, incarnation };
                 state.promotion = Some(Promotion { accepts, by, refusal: None });
             }
+            // A refusal or a completion needs a request that is still pending.
             (_, None) => return Err(outdated),
             (PromotionStep::Refuse(refusal), Some(pending)) => {
                 state.promotion = Some(Promotion { refusal: Some(refusal), ..pending });
@@ -105,7 +106,7 @@ fn begin_with(
 ) -> Result<(), Rejection> {
     let position = data.end;
     can_begin_with(position.timeline, &data.history)?;
-    // A source that continues uses the next numbers.
+    // If the source continues, it uses the next timeline numbers, so the cluster skips them.
     let last_skipped = position.timeline.0.saturating_add(TIMELINES_SKIPPED);
     can_begin_with(Timeline(last_skipped.saturating_add(1)), &[])?;
     let reason = ChangeReason::Bootstrap { position };
@@ -114,16 +115,20 @@ fn begin_with(
     state.promotion = None;
     state.timelines.begin_with(SOURCE_EPOCH, position.timeline, &data.history);
     state.timelines.reserved.insert(Timeline(last_skipped), SOURCE_EPOCH);
+    // `grant` takes the next epoch and the WAL position from the previous leader record, so this record stands for the
+    // source.
     let of_source =
         LeaderRecord { epoch: SOURCE_EPOCH, wal_lsn: position.lsn, ..Default::default() };
     state.leader = Some(of_source);
     change.epoch = grant(state, member, incarnation);
+    // If the new leader fails at once, the next one must have the source's last WAL, too (rule S7).
     state.acknowledged = Some(LogPosition { epoch: SOURCE_EPOCH, lsn: position.lsn });
     state.sync = SyncState::Async { since: change.epoch, generation: 0 };
     state.record_change(change);
     Ok(())
 }
 
+/// Ends the standby cluster with a new version of the settings, in the name of the operator who has requested the promotion.
 fn remove_setting(state: &mut ClusterState, by: String, at: WallTime) {
     let old = state.settings.clone();
     let epoch = state.epoch();

@@ -66,6 +66,8 @@ impl Apply for RemoveMember {
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, at } = self;
+        // A member is removed only after its removal has begun, and only when it does not lead and no election can need its
+        // data (rule S11).
         if !state.is_leaving(&member) || state.must_keep(&member) {
             return Err(Rejection::StillNeeded(member));
         }

@@ -32,6 +32,7 @@ impl Apply for BeginSequence {
         let steps =
             steps.into_iter().map(|step| SequenceStep::new(&step.member, step.task)).collect();
         let sequence = Sequence::after(state.sequence.as_ref(), kind, steps);
+        // Another sequence has begun since the proposer saw the state, or this is a repeated copy of the command.
         if sequence.id != id {
             return Err(Rejection::SequenceChanged);
         }
@@ -62,6 +63,8 @@ impl Apply for BeginStep {
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, index, start } = self;
+        // The step has begun before, for example under an earlier agent. The first record stays, because it shows whether
+        // the action has taken effect.
         if let Some(first) = &mut current_step(state, id, Some(index))?.1.start {
             first.agent = start.agent;
             return Ok(());
@@ -108,6 +111,8 @@ impl Apply for EndStep {
         step.result = Some(result.clone());
         let operation = step.task.operation(&step.member);
         let began = step.start.as_ref().map_or(at, |start| start.at);
+        // A step that has changed something, or has failed, appears in the audit log under the caller that began the
+        // sequence.
         let first = state.sequence.as_ref().and_then(|sequence| sequence.audit.clone());
         if let Some((first, result)) = first.zip(result.transpose()) {
             let id = first.id.wrapping_add(index as u64);
@@ -116,6 +121,7 @@ impl Apply for EndStep {
             // If the audit log is full of unfinished commands, it may have dropped the entry again.
             let _ = EndAudit { id, end: AuditEnd::new(at, result) }.apply(state, entry);
         }
+        // If the sequence had made no progress for too long, this step keeps its result, but the next one fails as expired.
         let is_late = has_expired(state, at);
         note_progress(state, at);
         if is_late { expire(state, entry, id, at) } else { Ok(()) }

@@ -46,6 +46,8 @@ impl RecordSlot {
         if self.exists {
             return Some(SlotState::Created);
         }
+        // The leader lacks the slot. It is awaited only if no leader has had it, because a consumer may otherwise rely on
+        // it.
         if history.slot_is_new(&self.slot, state.epoch()) {
             return Some(SlotState::Awaited);
         }

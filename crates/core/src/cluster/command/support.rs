@@ -28,6 +28,7 @@ impl Apply for Withdraw {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, renewals, member, incarnation, has_ended, at } = self;
         let record = held_record(state, epoch)?;
+        // A withdrawal counts only for the last renewal (rule F4), and only from a guard that this renewal names (rule F3).
         let is_current = record.renewals == renewals || !safety_rules().same_renewal;
         let renewals = record.renewals;
         let support = record
@@ -37,6 +38,8 @@ impl Apply for Withdraw {
         let mut support = support.ok_or(Rejection::Stale { epoch, renewals })?;
         support.withdrawn.insert(member.clone());
         support.has_ended |= has_ended;
+        // Version 0.3.0 can withdraw before its support has expired. Such a withdrawal is accepted only if an election
+        // quorum is recorded.
         if support.has_ended && state.sync.record().is_none() {
             return Err(Rejection::Stale { epoch, renewals });
         }

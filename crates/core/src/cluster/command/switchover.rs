@@ -117,6 +117,8 @@ impl Apply for TransferLease {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { from, incarnation, epoch, renewals, to, shutdown_lsn, ballot, at } = self;
         let record = held_record(state, epoch)?;
+        // The holder has renewed the lease since it proposed the transfer, so its PostgreSQL may accept writes again
+        // (rule S5).
         if record.renewals != renewals {
             return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
         }
@@ -199,6 +201,8 @@ impl Apply for Reclaim {
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, by, incarnation, at } = self;
         let record = held_record(state, epoch)?;
+        // A target that has renewed its lease may have accepted writes (rule S5), so the source can no longer reclaim the
+        // lease.
         if record.renewals != 0 {
             return Err(Rejection::Stale { epoch: record.epoch, renewals: record.renewals });
         }

@@ -103,6 +103,7 @@ impl Apply for Barrier {
         let Self { epoch, incarnation, generation, data_id, lsn, commits, at } = self;
         let holder = check_proposer(state, epoch, incarnation, generation)?;
         let recorded = state.timelines.recorded_by(epoch).is_some();
+        // A leader passes the barrier once in its epoch, and only after it has recorded its timeline (rule S9).
         if !recorded || !state.barrier_pending() {
             return Err(Rejection::NoBarrier);
         }
@@ -190,7 +191,8 @@ fn change(
 }
 
 fn make_asynchronous(state: &mut ClusterState, epoch: Epoch) -> Result<(), Rejection> {
-    // If replication is asynchronous already, the change only invalidates earlier proposals.
+    // Strict mode forbids giving up a recorded quorum. If replication is asynchronous already, the change is permitted,
+    // because it only invalidates earlier proposals.
     if state.settings.is_strict() && state.sync.record().is_some() {
         return Err(Rejection::InvalidQuorum(InvalidQuorum::Strict));
     }

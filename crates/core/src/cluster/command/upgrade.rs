@@ -166,11 +166,13 @@ fn request(state: &mut ClusterState, id: u64, epoch: Epoch, plan: UpgradePlan) -
     check_is_next(state, id)?;
     let leader = held_record(state, epoch)?.holder.clone();
     let keeper = plan.keeper.as_ref();
+    // The keeper must be a member with PostgreSQL other than the leader.
     if let Some(keeper) =
         keeper.filter(|name| **name == leader || !state.members.contains_key(*name))
     {
         return Err(Rejection::UnknownMember(keeper.clone()));
     }
+    // `synchronous_node_count` standbys must link their files, or all that can if the leader's site has fewer.
     let needed = state
         .linking_standbys(keeper)
         .filter(|name| state.is_at_leaders_site(name))
@@ -191,6 +193,7 @@ fn answer(
     result: Result<DataId, Diagnostic>,
 ) -> Applied {
     let attempt = attempt(state, id)?;
+    // Members answer only after `pg_upgrade` has produced the bundle, and each member only once.
     if attempt.bundle.is_none() || attempt.answers.contains_key(&member) {
         return Err(OUTDATED);
     }
@@ -205,7 +208,8 @@ fn answer(
     Ok((member, event))
 }
 
-/// As after a bootstrap, the leader continues the timeline of its data.
+/// Makes the new data the cluster's, and grants the next epoch to the same leader. As after a bootstrap, the leader
+/// continues the timeline of its data.
 fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     let attempt = attempt(state, id)?.clone();
     let record = held_record(state, attempt.epoch)?.clone();
@@ -250,8 +254,9 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     Ok((record.holder, UpgradeEvent::Completed { from, to }))
 }
 
-/// Each member that has linked its files has all commits, so any of them can succeed a leader that fails now (rule U3).
-/// The quorum belongs to the old epoch, so the leader must pass the visibility barrier.
+/// Records the election quorum for the new data. Each member that has linked its files has all commits, so any of them can
+/// succeed a leader that fails now (rule U3). The quorum belongs to the old epoch, so the leader must pass the visibility
+/// barrier.
 fn record_quorum(
     state: &mut ClusterState,
     attempt: &Attempt,
@@ -306,6 +311,7 @@ fn finish(state: &mut ClusterState, id: u64) -> Applied {
     ))
 }
 
+/// Fences all members for an undo (rule U5), and remembers which of them were fenced before.
 fn begin_undo(state: &mut ClusterState, id: u64) -> Applied {
     check_is_next(state, id)?;
     let (last, keeper) = state.upgrades.way_back().ok_or(NO_WAY_BACK)?;
@@ -321,7 +327,8 @@ fn begin_undo(state: &mut ClusterState, id: u64) -> Applied {
     Ok((keeper, UpgradeEvent::UndoRequested { to }))
 }
 
-/// The old data is that of a standby, so the keeper continues like the winner of an election.
+/// Makes the keeper's old data the cluster's, and grants the lease to the keeper. The old data is that of a standby, so the
+/// keeper continues like the winner of an election.
 fn complete_undo(
     state: &mut ClusterState,
     id: u64,

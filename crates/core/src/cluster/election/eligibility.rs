@@ -227,6 +227,8 @@ pub fn is_nearly_ready(state: &ClusterState, member: &MemberName, status: &PeerV
     let will_pass = match why_ineligible(state, member, &evidence) {
         Some(Ineligible::NotReady | Ineligible::NotStreaming | Ineligible::BarrierPending) => true,
         Some(Ineligible::NotSynchronous) => {
+            // In mode `quorum`, a standby can expect to become synchronous when it streams. In mode `on`, it might not be
+            // selected.
             state.settings.synchronous_mode == Mode::Quorum
                 && state.members.get(member).is_some_and(|record| !record.tags.nosync)
         }
@@ -332,6 +334,7 @@ impl Requirement {
                 status => (!status.eligible).then_some(Ineligible::NotReady),
             },
             Self::IsStandby => {
+                // The member must be a standby that has reached the timeline of the leader.
                 let reserved = state.leader.as_ref().map(|record| record.reserved);
                 let status = status?;
                 let follows = status.in_recovery && Some(status.position.timeline) == reserved;

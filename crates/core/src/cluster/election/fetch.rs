@@ -75,6 +75,7 @@ pub(crate) fn candidates<'a>(
     open: &Election,
     count: &'a Count,
 ) -> Vec<&'a Verdict> {
+    // Fetched WAL can be appended only to data of the cluster that has no WAL outside the cluster's history.
     let can_continue = |verdict: &&Verdict| {
         let ballot = &open.ballots[&verdict.member];
         is_of_cluster(state, ballot)
@@ -126,11 +127,14 @@ impl Fetch {
             return false;
         }
         let own = &open.ballots[&self.candidate];
+        // If the election has a winner without the fetch, the fetch must save commits, or lead to a fitter winner with no
+        // less WAL.
         if let Some(winner) = present.verdicts.iter().find(|verdict| verdict.chosen) {
             let theirs = &open.ballots[&winner.member];
             let reach = state.timelines.reach(self.to, &[]);
             let saves_commits = !are_conclusive && reach > winner.reach;
-            // If all candidates have failed once, they take turns.
+            // The present winner is the former leader, whose server has failed. Another member is then preferred even if it
+            // has failed earlier, so that failed members take turns.
             let has_just_failed =
                 theirs.non_electable && open.former.as_ref() == Some(&winner.member);
             let is_fitter = has_just_failed
@@ -141,6 +145,7 @@ impl Fetch {
                 return false;
             }
         }
+        // The election is counted again with the ballot that the candidate would cast after the fetch.
         let mut afterwards = open.clone();
         let ballot = Ballot { position: self.to, history: Vec::new(), ..own.clone() };
         afterwards.ballots.insert(self.candidate.clone(), ballot);

@@ -105,6 +105,8 @@ impl Tags {
         self.fault_names(kind).next().is_some()
     }
 
+    /// The names in the tag of this kind. For a kind without names, the result is the single value `true` if the member has
+    /// the fault.
     fn fault_names(&self, kind: Unfit) -> impl Iterator<Item = &str> {
         let value = self.other.get(kind.tag()).filter(|value| kind.has_names() || *value == YES);
         value.into_iter().flat_map(|names| names.split(','))
@@ -166,6 +168,7 @@ impl ClusterState {
         let mut tags = configured;
         let recorded = self.members.get(member);
         for kind in Unfit::ALL.into_iter().filter(|kind| self.feature_level >= kind.level()) {
+            // A check that has a result decides whether the tag is set. Without a result, the recorded tag is kept.
             let known = findings.0.get(&kind).cloned();
             let value = known.unwrap_or_else(|| recorded?.tags.other.get(kind.tag()).cloned());
             tags.other.extend(value.map(|value| (kind.tag().to_owned(), value)));

@@ -103,6 +103,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
         tally.accept_failed(|member| election.former.as_ref() != Some(member));
         result = tally.result_with_sites();
     }
+    // If there is still no candidate, all members whose server has failed are admitted, and after them the unfit ones.
     if result.lacks_candidate() {
         tally.accept_failed(|_| true);
         result = tally.result_with_sites();
@@ -110,6 +111,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
 
     result = tally.accept_unfit(result, |_| true);
 
+    // At feature level 2, a diverged member cannot win, but its ballot can set a required position that no other member has.
     if result.lacks_position()
         && let Some(without_diverged) = tally.result_without_diverged()
     {
@@ -193,6 +195,8 @@ impl<'a> Tally<'a> {
         let Election { reason, is_requested, preferred, .. } = self.election;
         let is_named_by_operator = (*reason == OpenReason::Operator || *is_requested)
             && preferred.as_ref() == Some(member);
+        // By naming a member, an operator overrules `Ballot::unfit`, but not another collation or a missing extension.
+        // Diverged data can win if that loses no acknowledged commit, or if an operator allows the loss.
         let is_excused = match verdict.ineligible {
             Some(Ineligible::Unfit(_)) => is_named_by_operator,
             Some(Ineligible::Diverged { .. }) => self.may_win_if_diverged(verdict.reach),
@@ -204,7 +208,8 @@ impl<'a> Tally<'a> {
         verdict
     }
 
-    /// No client was admitted after the epoch of the election quorum, so the timelines since then can be given up.
+    /// Whether diverged data with this position may win (rule S7). No client was admitted after the epoch of the election
+    /// quorum, so data that has reached this epoch may give up the later timelines. An operator can also allow the loss.
     fn may_win_if_diverged(&self, reach: Option<LogPosition>) -> bool {
         let loses_nothing = matches!(
             (self.protection, reach),
@@ -213,6 +218,8 @@ impl<'a> Tally<'a> {
         self.gives_up_timelines() && (loses_nothing || self.election.allow_data_loss)
     }
 
+    /// Whether diverged data can win an election, so that the cluster abandons the timelines that this data has not
+    /// followed.
     fn gives_up_timelines(&self) -> bool {
         self.state.feature_level >= V0_3_0 && safety_rules().lost_timeline
     }
@@ -325,6 +332,8 @@ fn accepted_by_operator(
     member: &MemberName,
     ballot: &Ballot,
 ) -> Option<Ballot> {
+    // Data on a timeline that was never granted is judged by its position before that timeline, if the operator has named
+    // the member or the timeline is acceptable for another reason.
     let is_named = named_with_loss(state, election) == Some(member);
     let before_promotion = match before_promotion_by_hand(state, ballot) {
         Some((before, timeline))
@@ -338,6 +347,7 @@ fn accepted_by_operator(
         return before_promotion;
     }
     let ballot = before_promotion.unwrap_or_else(|| ballot.clone());
+    // Data of unknown origin can win only if the operator has named its member.
     let unknown_origin = ballot.unknown_origin && !is_named;
     Some(Ballot { unknown_origin, ..without_reservations(ballot) })
 }
@@ -381,7 +391,8 @@ fn accepts_timeline(
     if state.feature_level < V0_4_0 {
         return has_survived || election.ballots.values().all(|ballot| by_hand(ballot).is_some());
     }
-    // A candidate that has only followed this timeline has a part of the same WAL.
+    // Without a ballot of a named candidate, any such timeline is accepted. Otherwise, only the timeline that this candidate
+    // has followed is accepted, because the candidate then has a part of the same WAL.
     let named = named_with_loss(state, election).and_then(|name| election.ballots.get(name));
     has_survived
         || named
@@ -396,11 +407,14 @@ pub(crate) fn before_promotion_by_hand(
 ) -> Option<(Ballot, Timeline)> {
     let mut position = ballot.position;
     let mut history = ballot.history.clone();
+    // A member that was promoted by hand names the timeline in its objection. A standby that has only followed such a
+    // timeline has no objection, but its position is on that timeline.
     let promoted_to = match ballot.ineligible {
         Some(Ineligible::UnknownTimeline(timeline)) => timeline,
         None if !state.timelines.is_known(position.timeline) => position.timeline,
         _ => return None,
     };
+    // The position goes back from fork point to fork point, until it is on a timeline that the log knows.
     while !state.timelines.is_known(position.timeline) {
         let fork = history.pop()?;
         position = Position { timeline: fork.timeline, lsn: fork.end };

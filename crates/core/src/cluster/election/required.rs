@@ -35,9 +35,10 @@ impl Tally<'_> {
         required
     }
 
-    /// No commit was promised to be on other members, so only eligible ballots count. An operator who allows data loss
-    /// and names a candidate has accepted only the loss of what this candidate lacks. The same applies to the candidates
-    /// of a recovery.
+    /// The required position if replication is asynchronous, or if data loss is allowed. No commit must then be preserved,
+    /// so in general only eligible ballots count. However, an operator who allows data loss and names a candidate has
+    /// accepted only the loss of what this candidate lacks, so its ballot counts even if it is ineligible. The same applies
+    /// to the candidates of a recovery.
     fn without_protection(&self) -> Option<LogPosition> {
         let is_named = |verdict: &&Verdict| {
             named_with_loss(self.state, self.election) == Some(&verdict.member)
@@ -63,6 +64,8 @@ impl Tally<'_> {
     /// No quorum is recorded, so only the last leaders are known to have the acknowledged commits. One of them must vote.
     fn by_last_leaders(&self) -> Required {
         let leaders = self.state.last_leaders();
+        // A ballot with the name of such a leader can come from other data, as on a replaced machine that has returned. It
+        // counts only if the data is of known origin, and has the WAL that this leader is known to have had.
         let complete = self.verdicts.iter().filter(|verdict| {
             leaders.contains(&verdict.member)
                 && verdict.reach >= self.state.held_by_last_leader(&verdict.member)
@@ -89,7 +92,8 @@ impl Tally<'_> {
         Required { position, has_ballots }
     }
 
-    /// The data id matters: a member whose data was replaced may lack commits that it has acknowledged.
+    /// The member of this verdict with the data id of its ballot. The data id matters, because a member whose data was
+    /// replaced may lack commits that it has acknowledged.
     fn standby(&self, verdict: &Verdict) -> Standby {
         Standby { member: verdict.member.clone(), data_id: self.ballot(verdict).data_id }
     }
@@ -111,6 +115,8 @@ impl Tally<'_> {
             || verdicts.iter().any(|verdict| self.is_complete(sync, verdict))
     }
 
+    /// The highest position among the ballots of the synchronous standbys and the complete members, eligible or not
+    /// (rule S7).
     fn highest_in_quorum(&self, sync: &SyncRecord) -> Option<LogPosition> {
         let mut counted: Vec<&Verdict> = self.verdicts.iter().collect();
 
@@ -129,8 +135,8 @@ impl Tally<'_> {
         counted.iter().filter_map(|verdict| verdict.reach).max()
     }
 
-    /// A leader after the epoch of the quorum began with all acknowledged commits, and has acknowledged none itself. No WAL
-    /// after the start of its timeline is therefore required.
+    /// The upper limit of the required position, if a leader after the epoch of the quorum has begun a timeline. That leader
+    /// began with all acknowledged commits, and has acknowledged none itself, so no WAL after its fork point is required.
     fn start_of_later_leader(&self, sync: &SyncRecord) -> Option<LogPosition> {
         if !self.gives_up_timelines() {
             return None;

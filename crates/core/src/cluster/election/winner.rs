@@ -20,21 +20,21 @@ const BACKLOG_WORTH_A_REWIND: u64 = 8;
 struct Rank<'a> {
     /// After a recovery, WAL from a leader that the log does not know.
     beyond_log: Option<Position>,
-    /// How much of the cluster's history it has. What follows a fork does not count.
+    /// How much of the cluster's history the member has. What follows a fork does not count.
     shared_history: Option<LogPosition>,
     reach: Option<LogPosition>,
     /// WAL after a promotion by hand, which an operator has accepted.
     written_outside: Option<Lsn>,
-    /// The operator has named it.
+    /// An operator has named the member.
     is_preferred: bool,
     /// False for the former leader if its server has failed, or if the operator has deposed it.
     is_not_given_up: bool,
     /// False with the tag `nofailover`, which only a recovery overrules.
     may_fail_over: bool,
     priority: i32,
-    /// It has the copies of the permanent slots, so their consumers can continue.
+    /// The member has the copies of the permanent slots, so their consumers can continue.
     has_slots: bool,
-    /// With less WAL to replay, it accepts writes sooner.
+    /// A member with less WAL to replay accepts writes sooner.
     backlog: Reverse<u64>,
     /// The first name wins, so that all members calculate the same result.
     name: Reverse<&'a MemberName>,
@@ -123,6 +123,8 @@ impl Tally<'_> {
 
         let required = required?;
         let most = best.reach?;
+        // The faster member must have the required position, and lack at most `maximum_lag_on_failover` of the best one's
+        // WAL. The distance can be measured only within one epoch.
         let has_enough_wal = |verdict: &&Verdict| {
             self.shared(verdict).is_some_and(|own| {
                 own >= required

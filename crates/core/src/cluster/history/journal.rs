@@ -45,7 +45,8 @@ pub struct NotifiedProblem {
     pub at: WallTime,
 }
 
-/// Copies of the state share it, because each renewal of the lease makes one.
+/// The entries of the journal. Each renewal of the lease copies the state, so the copies share the entries until one changes
+/// them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Journal(Arc<Entries>);
 
@@ -92,8 +93,8 @@ pub(crate) fn append<T>(entries: &mut VecDeque<T>, entry: T, time: fn(&T) -> Wal
 }
 
 impl Entries {
-    /// The shortest outages without a change of leader give way first, so that a standby that stalls again and again
-    /// displaces no failover.
+    /// Adds an outage. If the journal is full, the shortest outage without a change of leader is removed first, so that a
+    /// standby that stalls again and again displaces no failover.
     pub(crate) fn add_outage(&mut self, outage: Outage) {
         let outages = &mut self.outages;
         let weight = |outage: &Outage| (outage.from != outage.to, outage.duration_ms);

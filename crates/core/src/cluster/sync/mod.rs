@@ -217,6 +217,8 @@ pub fn next(
             // At most two commit quorums may be in use at the same time.
             QuorumStep::ProveSetting
         } else if !settled {
+            // An earlier proposal could still replace the recorded quorum. Recording it again invalidates all such
+            // proposals.
             QuorumStep::Record(both)
         } else {
             QuorumStep::SetCommitQuorum(wanted.clone())
@@ -226,6 +228,8 @@ pub fn next(
     } else if *recorded == goal {
         QuorumStep::Done
     } else if !configured.flushed && safety_rules().flushed_first {
+        // The election quorum may shrink only when the wanted standbys have all commits that other standbys have
+        // acknowledged (rule S8).
         QuorumStep::ProveFlushed
     } else {
         QuorumStep::Record(goal)

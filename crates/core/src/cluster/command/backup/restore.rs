@@ -10,6 +10,7 @@ use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime}
 use crate::level::V0_5_0;
 use crate::safety_rules::safety_rules;
 
+/// Begins a restore: reserves a timeline number for the restored data, and fences all members.
 pub(super) fn begin(state: &mut ClusterState) {
     let timeline = state.timelines.next_free();
     state.timelines.reserved.insert(timeline, state.epoch());
@@ -32,6 +33,7 @@ fn restoring(state: &ClusterState, id: u64) -> Result<(MemberName, Restoring), R
 
 pub(super) fn may_cancel(state: &ClusterState, id: u64) -> Result<(), Rejection> {
     let (runner, restoring) = restoring(state, id)?;
+    // After the decision, the runner may have replaced its data, which can have been the only current data.
     if restoring.is_decided && safety_rules().restore_decided {
         return Err(Rejection::Backup(BackupConflict::RestoreDecided(runner)));
     }
@@ -40,6 +42,7 @@ pub(super) fn may_cancel(state: &ClusterState, id: u64) -> Result<(), Rejection>
 
 pub(super) fn decide(state: &mut ClusterState, id: u64) -> Result<(), Rejection> {
     let (_, restoring) = restoring(state, id)?;
+    // While a member holds the lease, its PostgreSQL could still accept writes, so the runner must not replace its data yet.
     if state.held().is_some() && safety_rules().restore_after_release {
         return Err(Rejection::Backup(BackupConflict::LeaseHeld));
     }
@@ -47,8 +50,8 @@ pub(super) fn decide(state: &mut ClusterState, id: u64) -> Result<(), Rejection>
     Ok(())
 }
 
-/// As after a bootstrap, the leader continues the timeline of its data. The data of the other members has diverged from
-/// it, or precedes it.
+/// Records the timeline of the restored data, and grants the lease to the runner. As after a bootstrap, the new leader
+/// continues the timeline of its data. The data of the other members has diverged from this timeline, or precedes it.
 pub(super) fn finish(
     state: &mut ClusterState,
     entry: Entry,
@@ -70,7 +73,8 @@ pub(super) fn finish(
     let source = archive(state, store.as_deref())?.destination.clone();
     let foremost = state.backups.foremost().map(|archive| archive.next);
     for archive in state.backups.archives_mut() {
-        // Another store that is behind may still lack WAL from before the fork point.
+        // The store that was read and the one that is furthest ahead continue with the segment of the fork point. Another
+        // store that is behind keeps its position, because it may still lack WAL from before the fork point.
         if archive.destination == source || Some(archive.next) == foremost {
             archive.next =
                 Position { timeline, lsn: Lsn(parent.end.0 - parent.end.0 % archive.segment_size) };
@@ -85,6 +89,8 @@ pub(super) fn finish(
     change.timeline = Some((timeline, parent.end));
     change.synchronous = false;
     let epoch = grant(state, runner.clone(), incarnation);
+    // The grant has reserved a number for a promotion. The restored data has its timeline already, so that number is given
+    // back, and the restored timeline belongs to the new epoch.
     state.timelines.reserved.retain(|number, _| *number <= timeline);
     state.timelines.reserved.insert(timeline, epoch);
     state.timelines.recorded.insert(timeline, TimelineRecord { epoch, parent: Some(parent) });
@@ -92,6 +98,7 @@ pub(super) fn finish(
         record.reserved = timeline;
         record.wal_lsn = wal_end;
     }
+    // The quorum and the acknowledged position refer to the replaced data, so synchronous replication begins again.
     state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
     state.acknowledged = None;
     state.timelines.continued = None;

@@ -51,7 +51,8 @@ pub(super) fn open(
     let kept = beside.and_then(|name| backups.archive_in(Some(name))).cloned();
     keep_only(backups, kept)?;
     match &backups.archive {
-        // A later position would release WAL that neither store has.
+        // Another archive stays, so the new one begins at its position. A later position would release WAL that neither
+        // store has.
         Some(Archive { next, flushes_asked, flushes_done, .. }) => {
             backups.other_archive = Some(Archive {
                 next: *next,
@@ -66,6 +67,7 @@ pub(super) fn open(
     Ok(())
 }
 
+/// Forgets the archive in one of two stores. The only archive of a cluster cannot be closed.
 pub(super) fn close(backups: &mut Backups, destination: &str) -> Result<(), Rejection> {
     backups.archive_in(Some(destination)).ok_or(OUTDATED)?;
     let kept = backups.archives().find(|archive| archive.destination != destination).cloned();
@@ -76,11 +78,13 @@ pub(super) fn close(backups: &mut Backups, destination: &str) -> Result<(), Reje
 fn keep_only(backups: &mut Backups, kept: Option<Archive>) -> Result<(), Rejection> {
     let store = kept.as_ref().map(|archive| archive.destination.clone());
     let stays = |run: &Run| store.as_ref().is_some_and(|store| run.uses(store));
+    // An archive cannot be forgotten while a task uses its store.
     if let Some(run) = backups.running.as_ref().filter(|run| !stays(run)) {
         return Err(Activity::Backup(run.clone()).rejection());
     }
     backups.results.retain(|ended| stays(&ended.run));
-    // Tasks from before feature level 5 name no store.
+    // Tasks from before feature level 5 name no store, and would count for every store. They get the name of the one that
+    // stays.
     runs(backups).for_each(|run| run.store.clone_from(&store));
     backups.archive = kept;
     backups.other_archive = None;
@@ -91,6 +95,7 @@ fn runs(backups: &mut Backups) -> impl Iterator<Item = &mut Run> {
     backups.results.iter_mut().map(|ended| &mut ended.run).chain(&mut backups.running)
 }
 
+/// Changes the destination of the archive in `store`, also in the tasks that name it.
 pub(super) fn relocate(
     state: &mut ClusterState,
     store: Option<&str>,
@@ -106,7 +111,8 @@ pub(super) fn relocate(
     Ok(())
 }
 
-/// Returns the event for a gap, or for WAL that a failover has left behind.
+/// Moves the position of the archive in `store` from `seen` to `next`. Returns the event for a gap, or for WAL that a
+/// failover has left behind.
 pub(super) fn advance(
     state: &mut ClusterState,
     epoch: Epoch,
@@ -115,10 +121,14 @@ pub(super) fn advance(
     how: ArchiveProgress,
     at: WallTime,
 ) -> Result<Option<EventDetail>, Rejection> {
-    // After its release, the last leader completes the archive for a restore.
+    // The epoch must be the present one, but its lease need not be held: after its release, the last leader completes the
+    // archive for a restore.
     let is_current = epoch == state.epoch();
+    // The position of the other store, if that store is further ahead.
     let ahead =
         state.archived_anywhere().filter(|ahead| *ahead > seen && state.backups.has_two_stores());
+    // The position goes back if an earlier leader has archived WAL past the fork point. Only the store that is furthest
+    // ahead reports this.
     let is_foremost = state.backups.foremost().is_some_and(|archive| archive.next == seen);
     let goes_back = is_foremost && next.lsn < seen.lsn && state.feature_level >= V0_6_0;
     let left_behind = if goes_back { state.bytes_left_behind(seen) } else { None };
@@ -141,7 +151,8 @@ pub(super) fn advance(
     Ok(left_behind.map(|bytes| EventDetail::ArchiveLeftBehind { bytes }))
 }
 
-/// The copy may still run and fail over, so the numbers after its timeline are skipped, too.
+/// Keeps the cluster from using the number of a timeline that a copy of it has written to an archive. The copy may still run
+/// and fail over, so the numbers after its timeline are skipped, too.
 pub(super) fn avoid_timeline(state: &mut ClusterState, timeline: Timeline) {
     let last = timeline.0.saturating_add(TIMELINES_SKIPPED);
     let free = state.timelines.next_free().0;
