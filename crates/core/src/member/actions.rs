@@ -95,12 +95,14 @@ impl Member {
             return;
         };
         steps.extend(foreign.map(|timeline| TaskStep::Record(IdentityChange::Foreign(timeline))));
-        // See `has_outdated_state` in `decide`.
+        // After a major upgrade, the copy can have another system identifier than the state that the next agent applies
+        // first. The promise shows that agent that its state is outdated (rule U4; see `has_outdated_state` in `decide`).
         if let Action::Clone { epoch, .. } = action
             && self.state.upgrades.last.is_some()
         {
             steps.insert(0, TaskStep::Record(IdentityChange::Promise(*epoch)));
         }
+        // If a copy replaces the data of another system, that data is kept, unless an upgrade has carried over all of it.
         let is_dispensable = self.data_of_other_system().map(|data| self.is_superseded(data));
         if let Some(TaskStep::UseCopy { keep_old, .. }) = steps.last_mut() {
             *keep_old = is_dispensable == Some(false);
@@ -138,6 +140,8 @@ impl Member {
         let limit = holder_limit(state.settings.profile, Duration::from_millis(wanted_ms));
         let ttl_ms = state.held().map(|record| self.lease.ttl_to_propose(record, wanted_ms, limit));
         let seen = state.held().map_or(0, |record| record.renewals);
+        // New terms of support are given to the guard before they are proposed, so that it enforces them by the time other
+        // members rely on them.
         let new_terms = support
             .clone()
             .filter(|terms| state.support_terms() != Some(terms) && safety_rules().enforce_first);
@@ -180,6 +184,8 @@ impl Member {
         if kind.withholds_renewals() {
             self.lease.withhold(self.now);
         }
+        // Until this proposal has succeeded, it can be applied at any time, so the quorum in the log is not settled (rule
+        // S8).
         if kind == ProposalKind::Sync {
             self.postgres.sync_settled = None;
         }

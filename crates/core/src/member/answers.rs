@@ -67,13 +67,15 @@ impl Member {
         }
     }
 
+    /// Sends a request to the host, after filling in the fields that depend on the member's present state.
     fn ask(&mut self, id: TaskId, mut request: HostRequest) {
         if let HostRequest::Start(start) = &mut request {
             start.holds_lease = self.lease.view().armed.is_some();
             start.access = self.access_at(start);
             self.postgres.starting();
         }
-        // A kill empties the unlogged tables, and gains nothing if no primary follows.
+        // If a session does not end, an urgent shutdown soon leads to a kill, which empties the unlogged tables. A primary
+        // that must stop, and that no member could succeed, gains nothing from this, so only its shutdown is not urgent.
         if let HostRequest::ShutDown { is_urgent } = &mut request {
             let is_successor = |report: &PeerReport| {
                 report.status.eligible
@@ -86,6 +88,7 @@ impl Member {
         if let HostRequest::HandOver { must_stop, .. } = &mut request {
             *must_stop = self.must_stop();
         }
+        // A new attempt begins, and its answer will show whether the leader still lacks a free connection.
         if let HostRequest::CompareWal { .. }
         | HostRequest::PrepareRewind { .. }
         | HostRequest::Copy { .. } = request
@@ -188,7 +191,8 @@ impl Member {
         if self.identity.is_saving() {
             return AfterStep::Wait(TaskStep::Record(change));
         }
-        // A later change of the group would drop the promise.
+        // If the identity still names another Raft group, the present group is saved before a promise, because a later
+        // change of the group would drop the promise.
         let group = self.group_of_data();
         let is_first = matches!(change, IdentityChange::Promise(_))
             && self.identity().is_of_other_group(group);
@@ -238,6 +242,7 @@ impl Member {
                 self.identity.save_ended(true);
                 self.evidence.cannot_save = false;
             }
+            // The first deadline after maintenance mode is set before its renewal is applied, so it gives no right to write.
             (HostRequest::Arm(arming), _) if !arming.first => self.lease.armed(&arming),
             (HostRequest::Propose { command, .. }, _) => self.proposed(&command),
             (HostRequest::Upgrade { id, step }, answer) => {
@@ -384,6 +389,7 @@ impl Member {
                 self.fail_after(id, TaskStep::Ask(HostRequest::Kill), why);
                 return Ok(());
             }
+            // This kill follows a failed start or promise (see above), so it is repeated until it succeeds.
             HostRequest::Kill if self.tasks.get(&id).is_some_and(|task| task.failed.is_some()) => {
                 return self.again(id, TaskStep::Ask(HostRequest::Kill), KILL_PAUSE);
             }
@@ -402,6 +408,7 @@ impl Member {
     /// the floor only helps to detect lost WAL, and WAL can be compared again.
     fn not_recorded(&mut self, change: IdentityChange, why: &Diagnostic) {
         let waits = |step: Option<&TaskStep>| match (step, change) {
+            // A promise can be waiting for the group to be saved first; see `record`.
             (Some(TaskStep::Record(IdentityChange::Promise(_))), IdentityChange::Group(_)) => true,
             _ => step == Some(&TaskStep::Record(change)),
         };
@@ -492,6 +499,7 @@ impl Member {
             self.postgres.inspect = true;
             self.postgres.data = DataView::Unknown;
         }
+        // Each copy counts as useless until the server gets WAL or becomes the primary, which clears the list.
         if job == Job::Clone && result.is_ok() {
             self.postgres.copies.useless.push(self.now);
         }

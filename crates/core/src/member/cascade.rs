@@ -23,7 +23,8 @@ pub enum WalSource {
     External,
 }
 
-/// Only the synchronization can drop a standby's copy of a slot, so it continues after the last one was removed.
+/// Whether standbys may have copies of logical slots. Only PostgreSQL's slot synchronization can drop such a copy, so the
+/// synchronization must continue after the last slot was removed from the settings.
 pub fn may_have_copies(state: &ClusterState) -> bool {
     let history = &state.settings_history;
     let previous = history.versions.iter().rev().nth(1);
@@ -109,6 +110,7 @@ pub fn wal_source<'a>(
         return WalSource::Archive;
     }
     let chain = upstreams(state, member);
+    // If the tags form a loop that includes this member, no WAL would enter it, so the member streams from the leader.
     let is_usable = |name: &&MemberName| {
         let tags = &state.members[*name].tags;
         !chain.contains(member) && recent(name).is_some_and(|peer| is_up_to_date(state, tags, peer))

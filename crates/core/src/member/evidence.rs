@@ -33,6 +33,8 @@ impl Member {
         self.note_acknowledged();
     }
 
+    /// Whether this member is the primary, or streams in the leader's epoch and has received all WAL that the leader has
+    /// last reported.
     fn has_all_wal_of_leader(&self) -> bool {
         let Some((status, record)) = self.server().zip(self.state.followable()) else {
             return false;
@@ -54,6 +56,8 @@ impl Member {
             .state
             .held()
             .is_some_and(|record| record.holder == self.config.me && record.epoch == sync.epoch);
+        // Acknowledgements count only on the primary that has recorded the election quorum, and only under a commit quorum
+        // that this election quorum covers (rule S8).
         if !leads
             || status.in_recovery
             || !commits.is_meaningful()

@@ -137,7 +137,8 @@ impl Member {
     /// The server that the host must check; `None` while it is not expected to serve clients.
     pub fn check_order(&self) -> Option<CheckOrder> {
         let pid = self.postgres.pid()?;
-        // A kill can take for ever if a process waits for a disk, and must not keep the leader in office.
+        // No checks are made during a long job, except during a kill: that can take for ever if a process waits for a disk,
+        // and the leader must still be able to give up its lease.
         let is_changing = self.job().is_some_and(|job| !job.is_short() && job != Job::Kill);
         let has_started = self.server().is_some() || self.postgres.admits_clients();
         (has_started && !is_changing && !self.support.is_suspended).then(|| CheckOrder {
@@ -147,6 +148,8 @@ impl Member {
         })
     }
 
+    /// Records the result of a check, unless it concerns another server, or began before the server was last expected to
+    /// serve clients (rule W1).
     pub(super) fn checked(&mut self, check: ClientCheck) {
         let is_ordered = self.check_order().is_some_and(|order| order.pid == check.pid);
         if is_ordered && check.started_at >= self.unchecked_until {
@@ -178,7 +181,8 @@ impl Member {
         failing.filter(|failing| failing.lasted >= self.config.timings.checks_reported)
     }
 
-    /// The same, unless only a volume fails, which has a problem of its own and need not stop all writes.
+    /// The failed checks that are reported as stopping clients. A failing volume is omitted: it is reported as a problem of
+    /// its own, and need not stop all writes.
     pub fn stops_clients(&self) -> Option<&Failing> {
         self.cannot_serve().filter(|failing| failing.symptom != Symptom::VolumeFails)
     }

@@ -104,6 +104,7 @@ impl Identity {
         match change {
             IdentityChange::Promise(epoch) => self.promise = self.promise.max(epoch),
             IdentityChange::Foreign(timeline) => self.foreign = timeline,
+            // The floor marks where the WAL begins that was written by hand, so it no longer rises.
             IdentityChange::Floor(_) if self.written_by_hand => {}
             IdentityChange::Floor(position) if position.lsn > self.floor.lsn => {
                 self.floor = position

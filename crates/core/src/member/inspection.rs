@@ -26,9 +26,11 @@ impl Member {
         }
         let is_watched = self.awaits_first_data();
         let repeat = self.postgres.inspect_again.is_some_and(|at| at <= self.now);
+        // Each new attempt of the bootstrap needs an inspection that began after its grant.
         let attempt = self.state.bootstrap.attempt();
         let repeat =
             repeat || attempt.is_some() && attempt != self.postgres.inspecting_in && is_watched;
+        // A requested inspection replaces one that is running. A repetition waits until that one has ended.
         if !self.postgres.inspect && (!repeat || self.runs(Purpose::Inspection)) {
             return;
         }
@@ -78,6 +80,8 @@ impl Member {
             self.effects.push(Effect::WalLost { end, floor: known.floor });
             return vec![IdentityChange::LostWal(new_id), IdentityChange::Floor(end)];
         }
+        // The data was a standby's, but its control file shows a primary, so the server was made writable by hand. If it is
+        // still on the same timeline, it was started read-write; otherwise, it was promoted.
         let by_hand = known.standby && data.was_writable && known.foreign == Timeline(0);
         if !by_hand || !safety_rules().standby_only {
             vec![IdentityChange::Floor(end)]

@@ -115,6 +115,7 @@ impl Lease {
         let own = state
             .held()
             .filter(|record| record.holder == *me && record.incarnation == self.incarnation);
+        // This guard does not hold the lease. If it still has a deadline from an earlier one, that deadline can be removed.
         let Some(record) = own else {
             let armed = self.armed;
             self.lose();
@@ -124,6 +125,8 @@ impl Lease {
                 lease_lost: true,
             });
         };
+        // The member holds the lease in a new epoch, for which the deadline and the renewals of the earlier one do not
+        // count.
         if self.armed.is_some_and(|armed| armed.epoch != record.epoch) {
             self.lose();
         }
@@ -180,6 +183,7 @@ impl Lease {
     /// Called when the guard has accepted a deadline.
     pub fn armed(&mut self, arming: &Arming) {
         let outdated = arming.renewals < self.paused_by;
+        // The answer is late: the lease has ended, or maintenance mode has begun, since this deadline was requested.
         if self.key.epoch != arming.epoch || self.key.state != Some(LeaseState::Held) || outdated {
             return;
         }
@@ -191,6 +195,7 @@ impl Lease {
             self.armed = Some(*arming);
             self.deadline = Some(arming.deadline);
         }
+        // A renewal that was sent before a release, a transfer or a reclaim was proposed does not permit writes (rule S5).
         if arming.sent >= self.void_before {
             self.own_renewal = true;
         }

@@ -206,6 +206,8 @@ impl Member {
             self.act(&state, &action);
         }
         self.forget_outdated_checks();
+        // The agent ends if its data cannot be used, unless a server is still running, or a further inspection may find the
+        // cause fixed.
         let cannot_use_data =
             matches!(self.decision.reason, Reason::UnusableData(_) | Reason::OtherSystem { .. });
         if cannot_use_data && self.postgres.pid().is_none() && self.postgres.inspect_again.is_none()
@@ -261,10 +263,12 @@ impl Member {
             {
                 self.begin_job(&Action::Kill);
             }
-            // A suspended server does not hang.
+            // A suspended server cannot answer. Probes that overlap a suspension are ignored, so that it does not seem to
+            // hang.
             HostEvent::Probed(probe)
                 if self.support.is_suspended || probe.started_at < self.resumed => {}
             HostEvent::Probed(probe) => {
+                // The standby has begun to get WAL, so the data that a copy has replaced is no longer needed.
                 if self.postgres.probed(probe, now) {
                     self.begin(Purpose::Cleanup, [TaskStep::Ask(HostRequest::RemoveOldData)]);
                 }
@@ -330,6 +334,8 @@ impl Member {
         match evidence {
             _ if !safety_rules().disk_evidence => {}
             DiskEvidence::NoStandbySignal if self.postgres.may_write() => {}
+            // Howdah has not made this server the primary, so it may have been promoted by hand, and be writing without a
+            // lease (rule S1).
             DiskEvidence::NoStandbySignal => self.begin_job(&Action::Kill),
             DiskEvidence::WalEnd(end) => self.postgres.wal_found(end),
         }
@@ -343,6 +349,8 @@ impl Member {
         }
         let group = self.state.cluster_id;
         let change = if group != ClusterId(0) && group != self.identity().group {
+            // The identity does not name this group yet. For a survivor of a recovery, the group continues the recorded one,
+            // so the promise and the origin remain valid (`Successor`).
             if self.group_of_data() == group {
                 IdentityChange::Group(group)
             } else {

@@ -16,6 +16,7 @@ impl Member {
         self.state.group_of_data(&self.config.me, self.identity().group)
     }
 
+    /// Whether the data is known to descend from the cluster's, so that its WAL need not be compared with the leader's.
     pub(super) fn has_data_of_cluster(&self) -> bool {
         let descends = self.identity().descends_from(self.group_of_data());
         descends && self.unrecorded_foreign_data().is_none() || !safety_rules().origin
@@ -60,13 +61,15 @@ impl Member {
                     Diagnostic(why),
                 );
             }
-            // A rewind would overwrite the data. A copy replaces it instead, and keeps it.
+            // The data has diverged, and its origin cannot be checked. A rewind would overwrite it, so it is replaced by a
+            // copy instead, which keeps the old data.
             None if fork.is_some() => {
                 self.postgres.cannot_rewind = true;
                 return Err(Diagnostic(format!(
                     "the WAL before the fork point cannot be compared with that of {source}"
                 )));
             }
+            // The data has not diverged, so it may follow the leader, although the comparison was not possible.
             None => {}
         }
         Ok(())
@@ -100,10 +103,12 @@ impl Member {
         found: &Found,
     ) -> AfterStep {
         let keep_old = keep_old || !found.wal_saved || !self.has_data_of_cluster();
-        // The data of a source has an unknown origin, too: another copy may follow that differs from it.
+        // A copy of a member is known to descend from the cluster's data. Data that a user's command has created is not, and
+        // neither is a copy in a standby cluster: another copy of the source may follow that differs from it.
         if !found.is_restored && !found.is_of_source {
             self.push_front(id, TaskStep::Record(IdentityChange::SameWal));
         }
+        // The steps are added at the front, so they run in reverse order: the new id is saved before the data is replaced.
         self.push_front(id, TaskStep::Ask(HostRequest::UseCopy { keep_old }));
         self.push_front(id, TaskStep::Record(IdentityChange::OtherData(data_id)));
         AfterStep::Done

@@ -18,7 +18,7 @@ pub struct WalLine {
 }
 
 impl WalLine {
-    /// Whether `upstream` has continued without a part of this WAL. It may also only be behind.
+    /// Whether `upstream` has continued without a part of this WAL. An upstream server that is merely behind has not.
     pub fn is_abandoned_by(&self, upstream: &Self) -> bool {
         let differs = self.history.iter().zip(&upstream.history).any(|(own, its)| own != its);
         // Where their common history ends, each one has left the timeline, or is still on it.
@@ -113,6 +113,7 @@ impl SourceView {
     pub(super) fn examined(&mut self, result: Result<SourceReport, Diagnostic>, now: BootInstant) {
         self.watched_until.take_if(|until| now.since(*until) > LONGEST_GAP);
         if let Ok(report) = &result {
+            // An answer from any host continues the watch, but only a stream can begin it again after a gap (rule P2).
             if report.host_that(|state| *state != HostState::Silent).is_some() {
                 self.watched_until = self.watched_until.and(Some(now));
             }
@@ -125,6 +126,8 @@ impl SourceView {
                 }
                 other => matches!(other, HostState::Refuses(_)),
             });
+            // A host that may have had more WAL is remembered until the end of this member's WAL changes, even if the host
+            // stops.
             let known = self.continued.take().filter(|(at, _)| *at == end);
             self.continued = known.or(may_have_more.map(|host| (end, host)));
         }
@@ -186,7 +189,8 @@ impl SourceView {
     }
 }
 
-/// During a smart shutdown, the existing sessions continue.
+/// Whether a host in this state may accept writes. That includes one that is stopping: during a smart shutdown, the existing
+/// sessions continue.
 fn may_write(state: &HostState) -> bool {
     matches!(
         state,

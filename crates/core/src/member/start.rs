@@ -28,6 +28,8 @@ impl Member {
             None
         };
         let (leader, epoch, source) = match (leader, missing, of_standby_cluster) {
+            // In a standby cluster, the server needs WAL or has failed to start, so it starts connected to its upstream
+            // server.
             (.., Some((leader, source))) => (leader, Epoch(0), source),
             (Some(record), ..) if missing.is_some() || self.may_profit_from_new_wal() => {
                 (record.holder.clone(), record.epoch, WalSource::Leader)
@@ -79,7 +81,8 @@ impl Member {
             || self.state.followable().is_some()
             || self.state.switched_over_from() == Some(me);
         let is_readable = start.upstream.is_some() || is_compared && self.has_data_in_history();
-        // PostgreSQL does not start with a line of `pg_hba` that it refuses, and only a running server can name that line.
+        // After a failed start, the next one omits the clients' lines of `pg_hba`. PostgreSQL does not start with a line
+        // that it refuses, and only a running server can name that line.
         let is_first_attempt = !self.has_failed_to_start();
         if start.primary_epoch.is_none() && !is_last_leader && is_readable && is_first_attempt {
             Access::Readers

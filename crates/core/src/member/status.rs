@@ -88,7 +88,8 @@ impl Member {
             let mut changes = self.state.changes.iter();
             changes.any(|change| change.epoch == *epoch && change.to == self.config.me)
         };
-        // After a restart, the applied state may not have reached the grant yet.
+        // After a restart, the applied state may not have reached the grant yet. The timeline therefore counts as foreign
+        // only if the state has caught up with the promise.
         let known = self.state.election.as_ref().map_or(self.state.epoch(), |open| open.epoch);
         let is_current = !self.state.changes.is_empty() && self.identity().promise <= known;
         (is_current && !epoch.is_some_and(mine)).then_some(timeline)
@@ -303,10 +304,10 @@ impl Member {
         Ok(())
     }
 
-    /// A request waits for a short job.
+    /// Checks that no long job is running. An operator's request is accepted during a short job, and waits for its end.
     ///
     /// # Errors
-    /// During a long one.
+    /// If a long job is running.
     pub fn check_no_long_job(&self) -> Result<(), LocalRefusal> {
         let job = self.job().filter(|job| !job.is_short());
         job.map_or(Ok(()), |job| Err(LocalRefusal::Busy(job)))

@@ -102,7 +102,7 @@ pub(super) fn job(
         UpgradeAction::AddFiles { as_links } => {
             (Job::AddFiles, vec![ask(UpgradeStep::AddFiles { as_links })])
         }
-        // The election quorum names the data by its present id.
+        // The data keeps its id, because the election quorum names it by that id (rule U3).
         UpgradeAction::Swap { epoch, keep_old } => (
             Job::Swap,
             swap(epoch, &[IdentityChange::NewData(data_id)], UpgradeStep::Swap { keep_old }),
@@ -158,7 +158,8 @@ impl Member {
                     .check_checkpoint(id, &answer)
                     .inspect_err(|why| self.upgrade_failed(id, step, why));
             }
-            // An undo that was cancelled has a later id than the upgrade.
+            // This result counts even if the id is not the current one: the files are added for the last upgrade, and an
+            // undo that was cancelled has a later id.
             (UpgradeStep::AddFiles { .. }, _) => self.upgrade.has_files = true,
             _ if !is_current => {}
             (UpgradeStep::Prepare, _) => self.upgrade.is_prepared = true,
@@ -170,7 +171,8 @@ impl Member {
         Ok(())
     }
 
-    /// A standby that is behind would stream from the new leader without an error, and lack commits (rule U1).
+    /// Checks that the data has stopped cleanly at the leader's shutdown checkpoint. A standby that is behind would stream
+    /// from the new leader without an error, and lack commits (rule U1).
     fn check_checkpoint(&self, id: u64, answer: &Answer) -> Result<(), Diagnostic> {
         let attempt = self.state.upgrades.attempt.as_ref().filter(|attempt| attempt.id == id);
         let Some(wanted) =

@@ -165,7 +165,8 @@ impl LocalView {
         self.failed.as_ref().is_some_and(|failure| failure.job == Job::Start && failure.count >= 3)
     }
 
-    /// After the promise, only a fetch adds WAL. Its donor may be gone by now, or an earlier agent may have made it.
+    /// Whether the member has more WAL than `ballot` states. After the promise, only a fetch adds WAL. The answer is derived
+    /// from the data, because the donor may be gone by now, or an earlier agent may have made the fetch.
     pub fn has_added_wal_since(&self, ballot: &crate::cluster::Ballot) -> bool {
         let DataView::Cluster(data) = &self.data else { return false };
         let replayed = match &self.pg {

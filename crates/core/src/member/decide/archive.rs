@@ -29,11 +29,13 @@ pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<
     }
     let need = need(view, open, count)?;
     let since = view.local.fetch.awaited_since.get(&need).copied().unwrap_or(view.now);
+    // An election that could close without the archive waits only for a limited time.
     if need == Need::BetterResult && view.now.since(since) >= view.timings.optional_fetch {
         return None;
     }
     let fetch = choose(view, open, count, need)?;
     let decision = match (answer_of(view, &fetch.candidate), need) {
+        // The attempt has failed, and a member can win without the archive, so the election continues without it.
         (Some(ArchiveAnswer::Failed), Need::BetterResult | Need::SmallerLoss) => return None,
         _ if fetch.candidate == view.me => carry_out(view, open, fetch, need),
         // The candidate has asked in vain. The other members then report why the election is blocked.
@@ -53,7 +55,8 @@ fn need(view: &View<'_>, open: &Election, count: &Count) -> Option<Need> {
     let state = view.state;
     let end = open.ballots[winner].position;
     let is_known_to_have_more = state.archived_anywhere().is_some_and(|next| next.lsn > end.lsn);
-    // The leader records a segment after it has stored it, and cannot do so if it is cut off.
+    // The archive can also have WAL that the log does not show: a leader records a segment only after it has stored it, and
+    // cannot do so if it is cut off. This matters if the former leader has not voted, and the election may lose commits.
     let lacks_leader = open.former.as_ref().is_some_and(|name| !open.ballots.contains_key(name));
     let accepts_loss = open.allow_data_loss || matches!(state.protection(), Protection::None);
     let may_have_more = is_known_to_have_more || accepts_loss && lacks_leader;
@@ -95,6 +98,7 @@ fn choose(view: &View<'_>, open: &Election, count: &Count, need: Need) -> Option
         .filter(|fetch| fetch.improves(view.state, open, count, false))
         .collect();
     let answer = |fetch: &Fetch| answer_of(view, &fetch.candidate);
+    // One of the candidates already has all WAL of the archive, so the archive has nothing to add to this election.
     if useful.iter().any(|fetch| answer(fetch) == Some(ArchiveAnswer::Exhausted)) {
         return None;
     }

@@ -44,6 +44,7 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     let due = match view.lease.renewal_sent {
         // If only the beats are lost, a renewal without supporters prevents the suspension.
         Some(sent) if support::must_end(view) => sent + LATE_PAUSE,
+        // The last renewal has taken effect, so the next one follows after the regular interval.
         Some(sent) if view.lease.own_renewal && has_extended_deadline(view, record, sent) => {
             // Until a renewal names the supporters, a failover would wait for the lease.
             let begins_support =
@@ -102,14 +103,17 @@ pub(super) fn kill_without_lease(view: &View<'_>) -> Option<Decision> {
     let own = view.own_lease().map(|record| record.epoch);
     let has_lease = own.is_some() && !expired(view);
     let is_unsafe = match &view.local.pg {
+        // A primary needs a valid lease of the very epoch in which it was promoted or started.
         PgView::Running(pg) => !pg.in_recovery && (!has_lease || pg.primary_epoch != own),
+        // The server has reported no status yet, but it was started or promoted as the primary, so it may be writing.
         PgView::Starting => view.local.may_write && expired(view),
         PgView::Hung | PgView::Stopped => false,
     };
     is_unsafe.then(|| Decision::act(Action::Kill, Reason::KillsWithoutLease))
 }
 
-/// Kills PostgreSQL if it does not respond, even while a job is running.
+/// Kills a server that hangs, even while a job is running, or one that takes too long to report its first status. In
+/// maintenance mode, the server is left alone, unless an operator's request needs it to stop.
 pub(super) fn kill_if_unresponsive(view: &View<'_>) -> Option<Decision> {
     let leaves_alone = in_maintenance_mode(view) && view.agent.stopping == Stopping::No;
     match &view.local.pg {
@@ -192,6 +196,8 @@ pub(super) fn reclaim(view: &View<'_>) -> Option<Decision> {
     let record = view.state.leader.as_ref().filter(|record| record.state == LeaseState::Held)?;
     let transfer = view.state.transfer.as_ref()?;
     let mine = transfer.from == view.me && transfer.incarnation == view.agent.incarnation;
+    // Only the guard that has transferred this lease may reclaim it, and only before the first renewal. After that, the new
+    // leader may have written (rule S5).
     if !mine || transfer.epoch != record.epoch || record.renewals != 0 {
         return None;
     }

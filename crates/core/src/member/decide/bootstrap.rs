@@ -136,6 +136,8 @@ fn choice(view: &View<'_>) -> Result<MemberName, Reason> {
     }) {
         return Err(Reason::BootstrapConflict);
     }
+    // The best data is that of a standby that must not lead. Choosing a member that may lead could lose WAL, so an operator
+    // must decide.
     if !best.was_writable && !may_lead(name) && members.keys().any(may_lead) {
         return Err(Reason::BootstrapNoFailover((*name).clone()));
     }
@@ -154,6 +156,7 @@ fn contains(data: &DataView, other: &Existing<'_>) -> bool {
     // If a timeline continues after the end of a primary's WAL, a second primary may have written on it.
     let may_be_behind = !other.was_writable || !safety_rules().one_writer;
     let reaches = |end| lsn == end || lsn < end && may_be_behind;
+    // The other member's timeline must have the same ancestors here, and this data must reach the end of its WAL on it.
     newest_ancestors(&data.history[..older]) == other.ancestors
         && timelines.any(|entry| entry.timeline == timeline && reaches(entry.end))
 }
@@ -180,6 +183,7 @@ struct Existing<'a> {
     was_writable: bool,
 }
 
+/// What a member's data directory contains; `None` if that is not known yet, or if the member's status is outdated.
 fn report<'a>(view: &'a View<'_>, name: &MemberName) -> Option<Report<'a>> {
     if *name == view.me {
         return match &view.local.data {
@@ -209,6 +213,8 @@ fn report<'a>(view: &'a View<'_>, name: &MemberName) -> Option<Report<'a>> {
     })
 }
 
+/// The next step of the agent that has the grant: it creates data if it has none, and then proposes its data as the
+/// cluster's first.
 fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
     let incarnation = view.agent.incarnation;
     match &view.local.data {
@@ -216,6 +222,7 @@ fn granted_to_me(view: &View<'_>, attempt: u64) -> Decision {
             Job::Initdb,
             Decision::act(Action::Initdb { attempt, incarnation }, Reason::BootstrapRunsInitdb),
         ),
+        // The proposal states where the WAL ends, so the server must be stopped first.
         DataView::Cluster(_) if view.local.pg != PgView::Stopped => {
             Decision::act(Action::Stop, Reason::BootstrapFinishes)
         }

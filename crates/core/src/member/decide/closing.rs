@@ -29,7 +29,8 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         return wait;
     }
 
-    // An operator may have recovered the cluster elsewhere, which these members would know.
+    // An operator may have recovered the cluster with members that do not answer here. An automatic election waits for them,
+    // because it could otherwise produce a second primary (rules S12 and T5).
     if !is_requested(open)
         && let Some(partner) = silent_partner(view).or_else(|| silent_site(view))
     {
@@ -96,6 +97,7 @@ pub(super) fn without_promotion<'a>(view: &View<'a>) -> impl Iterator<Item = Epo
         .map(|change| change.epoch)
 }
 
+/// Whether an operator has asked for this election, or has changed it.
 fn is_requested(open: &Election) -> bool {
     open.is_requested
         || open.preferred.is_some()
@@ -141,7 +143,8 @@ fn silent_site<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     elsewhere.find(|name| !view.peers.contains_key(*name))
 }
 
-/// An operator is not advised to accept a loss while a member that may prevent it is about to vote.
+/// The reason to report for an election that has no winner. While a member whose ballot may end this is about to vote, the
+/// reason names that member, so that an operator is not advised to accept a loss.
 fn why_open(view: &View<'_>, open: &Election, why: &Rejection) -> Reason {
     if let Rejection::SurvivorsMissing(names) = why
         && names.iter().all(|name| lacks_data(view, name))
@@ -179,7 +182,9 @@ pub(super) fn is_conclusive(view: &View<'_>, open: &Election) -> bool {
         open.ballots.values().any(|ballot| ballot.restarted) && safety_rules().best_data;
     let is_protected = match view.state.protection() {
         Protection::None => false,
-        // A later leader may have been elected without all WAL, before `synchronous_mode` was turned on.
+        // No quorum is recorded, so the ballot of any of the last leaders can close the election. If there are several, the
+        // proof needs the ballot of the last one in this list, which begins with the newest: a later leader may have been
+        // elected without all WAL, before `synchronous_mode` was turned on.
         Protection::LeaderOnly => match &view.state.last_leaders()[..] {
             [_, .., writer] => open.ballots.contains_key(writer),
             _ => true,
@@ -276,12 +281,15 @@ fn patience(
         return Some(time_to_start);
     }
 
-    // Its status does not show yet whether it has more. Wait until one that arrives after the first window does not either.
+    // The member does not know of this election yet, or has not read its data, so its status does not show whether it has
+    // more WAL. The wait ends if a status that arrives after the first window does not show this either. A member that does
+    // not expect to cast a ballot with which it can win is not awaited at all.
     if peer.facts.candidacy? < open.epoch || peer.data.is_none() {
         return Some(window + peer.age);
     }
 
     let mut patience = None;
+    // The member has more WAL than the winner, or its timeline is not recorded, so that the positions cannot be compared.
     if state.timelines.reach(peer.position, &[]).is_none_or(|reach| Some(reach) > best) {
         patience = Some(time_to_start);
     }

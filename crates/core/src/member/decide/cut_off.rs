@@ -8,6 +8,7 @@ use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;
 use crate::member::view::{PgView, View};
 
+/// Stops a running server that rejects clients, if it must not run.
 pub(super) fn stop(view: &View<'_>) -> Option<Decision> {
     let rejects_clients = matches!(&view.local.pg, PgView::Running(pg) if !pg.admits_clients);
     (rejects_clients && must_not_run(view)).then(|| Decision::act(Action::Stop, reason(view)))
@@ -17,11 +18,14 @@ pub(super) fn reason(view: &View<'_>) -> Reason {
     Reason::AwaitsLeader(view.state.epoch())
 }
 
+/// Whether the data has not streamed since it was last a primary's, and this member has neither a leader to follow nor
+/// contact with a majority.
 pub(super) fn must_not_run(view: &View<'_>) -> bool {
     !view.local.has_streamed && follower::leader(view).is_none() && lacks_majority(view)
 }
 
-/// Of two voters, the other one has no majority either.
+/// Whether at most half of the voters may be reachable. A group of two voters never counts, because the other voter then has
+/// no majority either.
 fn lacks_majority(view: &View<'_>) -> bool {
     let voters = &view.state.membership.voters;
     let limit = view.timings.status_valid;

@@ -32,6 +32,7 @@ pub(super) enum Lapse {
 /// lease. This time is measured from the moment at which the member applied the last change.
 pub(super) fn lapse(view: &View<'_>) -> Lapse {
     let Some(record) = &view.state.leader else { return Lapse::Never };
+    // After a recovery, a survivor that has not joined yet could still help the old group to renew a lease (rule S12).
     if !view.state.awaited_survivors().is_empty() {
         return Lapse::Never;
     }
@@ -69,12 +70,14 @@ pub(super) fn lapse(view: &View<'_>) -> Lapse {
     Lapse::Now(Decision::act(action, Reason::OpensElection(why)))
 }
 
+/// The decision while an election is open: the member votes first, and then tries to close the election.
 pub(super) fn decide(view: &View<'_>, open: &Election) -> Decision {
     if let Some(decision) = vote(view, open) {
         return decision;
     }
     let decision = closing::close(view, open);
-    // This member may have the most WAL, but `closing` compares only the statuses of the others. They decide instead.
+    // This member has postponed its ballot, and may have the most WAL. `closing` compares only the statuses of the other
+    // members and would miss that WAL, so this member leaves the closing to them.
     if !decision.actions.is_empty() && postpones_ballot(view, open) {
         return Decision::wait(Reason::ElectionAwaits(view.me.clone()));
     }
@@ -119,8 +122,9 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     let mut ineligible = view.local.promoted_by_hand.map(Ineligible::UnknownTimeline);
 
     match &view.local.pg {
-        // The ballot states that this member cannot lead. The member still tries to start PostgreSQL, because it may be the
-        // only one left. Between two attempts, it can close the election, which another member may win.
+        // PostgreSQL has repeatedly failed to start, or the guard hangs, so the member votes as ineligible. After that, it
+        // still tries to start PostgreSQL, because it may be the only one left. Between two attempts, it can close the
+        // election, which another member may win.
         PgView::Stopped
             if view.failures(Job::Start) >= STARTS_BEFORE_INELIGIBLE || view.local.guard_hangs =>
         {
@@ -158,6 +162,7 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     {
         return None;
     }
+    // The former leader votes one window later than the others, so that another member can take over first.
     if lets_others_begin && !all_voted(view, open) {
         return Some(Decision::wait(Reason::DelaysBallot).until(delayed_until));
     }
@@ -168,6 +173,8 @@ fn vote(view: &View<'_>, open: &Election) -> Option<Decision> {
     ))
 }
 
+/// Whether this member's ballot must be non-electable, because it has given up the lease that preceded this election, or
+/// because its promotion has failed.
 fn has_failed_as_leader(view: &View<'_>, open: &Election) -> bool {
     let Some((epoch, why)) = &view.local.gives_up else { return false };
     if open.former.as_ref() == Some(&view.me) && epoch.next() == open.epoch {

@@ -46,8 +46,12 @@ pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<
     let awaits_ballots = view.now < view.lease.election_seen + view.timings.long_window;
     let decision = match choose(view, open, count, &exact) {
         Some(fetch) if fetch.candidate == view.me => carry_out(view, open, fetch, need),
+        // The candidate keeps failing, and is still chosen only because no member can win. The other members then report why
+        // the election is blocked.
         Some(fetch) if failures(view, &fetch.candidate) >= ATTEMPTS => return None,
         Some(fetch) => Decision::wait(Reason::AwaitsWal { fetch: Box::new(fetch), need }),
+        // No exact offer helps, but a member that has not voted may have more WAL than the winner. Its ballot will show
+        // this.
         None if awaits_ballots && count.winner.is_ok() => {
             let donor = choose(view, open, count, &provisional)?.donor?;
             Decision::wait(Reason::ElectionAwaits(donor.name))
@@ -58,6 +62,7 @@ pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<
     Some(decision.until(view.now + view.timings.probe_every))
 }
 
+/// Why the election would wait for a fetch, which determines the time limit.
 fn need(view: &View<'_>, open: &Election, count: &Count) -> Need {
     let Ok(winner) = &count.winner else { return Need::NoWinner };
     if open.allow_data_loss {
@@ -128,7 +133,8 @@ fn failures(view: &View<'_>, name: &MemberName) -> u32 {
     view.peers.get(name).and_then(|peer| peer.facts.failed_fetches).unwrap_or(0)
 }
 
-/// Either side can be the cause of a failure, so the candidates take turns, and each of them tries the donors in turn.
+/// The fetch to try next; `None` if no offer improves the result. Either the candidate or the donor can be the cause of a
+/// failure, so the candidates take turns, and each of them tries the donors in turn.
 fn choose(view: &View<'_>, open: &Election, count: &Count, offers: &[Offer<'_>]) -> Option<Fetch> {
     let are_conclusive = closing::is_conclusive(view, open);
     let mut candidates = candidates(view.state, open, count);
@@ -153,7 +159,8 @@ fn choose(view: &View<'_>, open: &Election, count: &Count, offers: &[Offer<'_>])
     })
 }
 
-/// PostgreSQL continues to run while the WAL arrives, so a fetch that is given up does not delay its promotion.
+/// The candidate's next step: it fetches the WAL, adds it to its own, and votes again. PostgreSQL continues to run while the
+/// WAL arrives, so a fetch that is given up does not delay its promotion.
 pub(super) fn carry_out(view: &View<'_>, open: &Election, fetch: Fetch, need: Need) -> Decision {
     let local = &view.local;
     let reason = Reason::AwaitsWal { fetch: Box::new(fetch.clone()), need };
@@ -162,6 +169,7 @@ pub(super) fn carry_out(view: &View<'_>, open: &Election, fetch: Fetch, need: Ne
     }
     let received = local.fetch.received.as_ref().filter(|received| received.from == fetch.from);
     let end = received.unwrap_or(&fetch).to;
+    // The WAL is on disk, so only the new ballot is missing.
     if matches!(&local.data, DataView::Cluster(data) if data.disk_end >= Some(end)) {
         let non_electable = open.ballots[&view.me].non_electable;
         return Decision::act(

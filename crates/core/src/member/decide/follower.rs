@@ -94,6 +94,7 @@ fn diverged_at(view: &View<'_>, data: &ClusterData, position: Position) -> Optio
     view.state.timelines.diverges_at(position, &data.history)
 }
 
+/// The decision while PostgreSQL is stopped: start it as a standby, unless the data must be rewound or replaced first.
 fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -> Decision {
     let start = Decision::act(Action::StartIsolated, Reason::StartsStandby);
     let Some(record) = leader else {
@@ -112,6 +113,7 @@ fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -
     let Some(end) = data.disk_end else {
         return clone_because(view, CloneCause::UnreadableWal);
     };
+    // The data was written outside the cluster's history, so it must not follow the leader (rule S10).
     if view.local.promoted_by_hand.is_some() || !view.state.may_have_granted(end.timeline) {
         return clone(view, |_| Reason::ClonesUnknownTimeline(end.timeline));
     }
@@ -130,6 +132,7 @@ fn stopped(view: &View<'_>, data: &ClusterData, leader: Option<&LeaderRecord>) -
 fn await_promotion(view: &View<'_>) -> Option<Decision> {
     let record = view.state.held()?;
     let until = view.local.pg_since + view.timings.start_after_promotion;
+    // After a switchover, the former leader starts at once if the new leader's first commits would wait for it.
     let returns = view.state.switched_over_from() == Some(&view.me) && is_needed(view, record);
     if view.state.timelines.recorded_by(record.epoch).is_some() || view.now >= until || returns {
         return None;
@@ -143,7 +146,8 @@ fn is_needed(view: &View<'_>, record: &LeaderRecord) -> bool {
     view.state.sync.record().is_some() && others < view.state.settings.sync_policy().count
 }
 
-/// To leave the CPU to a new leader, the former one waits for a moment while clients can be admitted without it.
+/// The new leader has not completed its first checkpoint yet, and has enough other standbys to pass the visibility barrier
+/// (rule S9). The former leader then delays its start or rewind by up to one window, to leave the CPU to the new one.
 fn await_barrier(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
     let was_leader = view.state.changes.back()?.from.as_ref() == Some(&view.me);
     let until = view.local.pg_since + view.timings.window;
@@ -171,8 +175,9 @@ fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Posi
     view.unless_failed(Job::Rewind, copy_if_locked_out(view, record).unwrap_or(rewind))
 }
 
-/// A rewind needs an ordinary connection to the leader, but all are in use by clients whose commits wait for a standby. None
-/// would ever become free. A copy uses a WAL sender instead, which `max_connections` does not limit.
+/// Copies the data if the leader has no free connection, and its commits have long been waiting for a standby. A rewind or a
+/// comparison of the WAL needs an ordinary connection, but the waiting clients would never free one. A copy uses a WAL
+/// sender instead, which `max_connections` does not limit.
 fn copy_if_locked_out(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
     let has_waited = primary_status(view, record)?.commits_waited >= view.timings.full_leader;
     let can_help = view.state.members.get(&view.me).is_some_and(|me| !me.tags.nosync)
@@ -181,6 +186,7 @@ fn copy_if_locked_out(view: &View<'_>, record: &LeaderRecord) -> Option<Decision
         .then(|| clone_because(view, CloneCause::LeaderIsFull))
 }
 
+/// The decision while PostgreSQL runs as a standby: follow the leader, unless the data must be rewound or replaced first.
 fn running(
     view: &View<'_>,
     data: &ClusterData,
@@ -198,6 +204,8 @@ fn running(
     if pg.following == Some((leader.clone(), record.epoch)) && pg.source == source {
         return following(view, data, pg, record);
     }
+    // The server is about to get a new leader or source, so its history is checked first (rule S10). If it does not fit, the
+    // server is only stopped here, and `stopped` then copies or rewinds the data.
     let end = data.disk_end.unwrap_or(Position { timeline: pg.timeline, lsn: pg.received });
     let fork = diverged_at(view, data, end);
     let foreign =
@@ -228,6 +236,8 @@ pub(super) fn activity(source: &WalSource, streaming: bool, leader: &MemberName)
     }
 }
 
+/// The decision for a standby that is configured to follow the present leader: admit clients, and find out whether the data
+/// is at fault if no WAL arrives.
 fn following(
     view: &View<'_>,
     data: &ClusterData,
@@ -241,19 +251,22 @@ fn following(
         let admit = Action::AdmitClients { epoch: record.epoch };
         return view.unless_failed(Job::AdmitClients, Decision::act(admit, reason));
     }
+    // A copy of a logical slot is on disk, and PostgreSQL reads it only when it starts.
     if pg.streaming && pg.has_unloaded_slot && !view.state.paused() && restarts::is_my_turn(view) {
         return Decision::act(Action::Stop, Reason::RestartsToLoadSlot);
     }
     if is_settled || pg.replay == Replay::FromArchive {
         return Decision::wait(reason);
     }
-    // Only the leader's answer shows whether the data is at fault.
+    // No WAL arrives from the upstream standby, which may itself be the cause. The data is judged only after
+    // `source::of_wal` has fallen back to the leader.
     if let WalSource::Standby(_) = pg.source {
         return Decision::wait(reason).until(view.local.pg_since + UPSTREAM_PATIENCE);
     }
     // A standby that has just started reports a lower position than the end of the WAL on its disk.
     let end = data.disk_end.map_or(pg.received, |end| end.lsn.max(pg.received));
     let source = primary_status(view, record);
+    // The leader has already removed the WAL that this standby needs next.
     if pg.source == WalSource::Leader && source.is_some_and(|leader| leader.oldest_wal > Some(end))
     {
         return clone_because(view, CloneCause::WalRemoved { from: end });

@@ -17,6 +17,7 @@ use crate::safety_rules::safety_rules;
 /// The wait doubles with each attempt that has not helped, at most this many times.
 const MAX_DOUBLINGS: u32 = 6;
 
+/// Hands over (rule W1) or restarts PostgreSQL (rule W5) if its checks keep failing; `None` if neither is due.
 pub(super) fn decide(view: &View<'_>) -> Option<Decision> {
     if view.state.paused() || !safety_rules().lease_needs_writes {
         return None;
@@ -30,7 +31,8 @@ pub(super) fn decide(view: &View<'_>) -> Option<Decision> {
     }
     let failing = view.local.failing.as_ref()?;
     let in_vain = failovers_in_vain(view, record, failing);
-    // After the repair of a cause that all members share, a standby can be the first to pass its check.
+    // After the repair of a cause that all members share, a standby can be the first to pass its check. The leader therefore
+    // hands over only if a check of its own has failed that began after a standby had reported success (rule W1).
     let differs = view.local.standby_fit_since.is_some_and(|fit| failing.repeated_at >= fit);
     if failing.lasted >= limit(view, in_vain) && differs && has_successor(view, record) {
         return stop(view, record, ReleaseReason::CannotServe { in_vain });
@@ -46,7 +48,8 @@ pub(super) fn stops_renewing(view: &View<'_>, record: &LeaderRecord) -> bool {
     }
     match &view.local.pg {
         _ if given_up(view, record).is_some() => true,
-        // If the log is on this volume, the same happens, because a renewal must be written to it.
+        // A volume of the data completes no writes, and another member could lead. If the replicated log is on this volume,
+        // the lease expires in any case, because each renewal must be written to that log.
         PgView::Running(pg) => pg.stalled && holder::may_be_replaced(view, record),
         // The server has ended, and its files cannot be read.
         PgView::Stopped if view.local.data == DataView::Unknown => {
@@ -62,7 +65,8 @@ fn given_up<'v>(view: &'v View<'_>, record: &LeaderRecord) -> Option<&'v Release
     let (epoch, reason) = view.local.gives_up.as_ref()?;
     let is_in_a_hurry = match reason {
         ReleaseReason::CannotServe { .. } => true,
-        // A shutdown would wait for a WAL sender that hangs. A leader at a site that is not active yet has no clients.
+        // No standby can connect (rule W4), and a normal shutdown would wait for a WAL sender that hangs. During a move to
+        // another site, there is no hurry: a leader at a site that is not active yet has no clients.
         ReleaseReason::StandbysCannotConnect => !view.state.moves_to_other_site(),
         _ => false,
     };

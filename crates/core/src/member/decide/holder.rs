@@ -22,7 +22,7 @@ use crate::safety_rules::safety_rules;
 
 /// If another member could lead, the lease is released after this number of failed restarts.
 const RESTARTS_WITH_CANDIDATE: u32 = 2;
-/// The same if that member must fetch WAL first, which can take longer than further attempts.
+/// The number of failed restarts if the other member must fetch WAL first, which can take longer than further attempts.
 const RESTARTS_BEFORE_FETCH: u32 = 6;
 /// The lease is released after this number of failed promises, or of failed starts before a promotion.
 const ATTEMPTS: u32 = 3;
@@ -32,6 +32,7 @@ pub(super) fn decide(view: &View<'_>, record: &LeaderRecord) -> Decision {
         let reason = Reason::EpochEndedByOperator(record.epoch);
         return step_down(view, record, reason, ReleaseReason::EpochEndedByOperator);
     }
+    // The lease was just granted, and the holder makes its promise before the first renewal.
     if record.renewals == 0 && !promised(view) {
         let reason = Reason::LeaderPromises(record.epoch);
         let promise = Decision::act(Action::Promise { epoch: record.epoch }, reason);
@@ -40,6 +41,8 @@ pub(super) fn decide(view: &View<'_>, record: &LeaderRecord) -> Decision {
     if let Some(decision) = failed_switchover(view, record) {
         return decision;
     }
+    // A grant alone permits no writes. This process must have renewed the lease, and the guard must have the deadline (rule
+    // S5).
     if !view.authorised(record) {
         return Decision::wait(Reason::AwaitsRenewal(record.epoch));
     }
@@ -51,14 +54,15 @@ pub(super) fn decide(view: &View<'_>, record: &LeaderRecord) -> Decision {
     }
 }
 
+/// The holder's PostgreSQL is running as a standby. Promotes it once the promise is proven, or gives up the lease.
 fn promote(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     if view.state.timelines.recorded_by(record.epoch).is_some() {
         // PostgreSQL was the primary in this epoch, and was then started as a standby.
         return give_up(view, record, ReleaseReason::InRecoveryAfterPromotion);
     }
     if failures_since_election(view, Job::Promote) > 0 {
-        // Kill PostgreSQL instead of shutting it down: a hanging replay does not react to a shutdown, and no client is
-        // connected.
+        // The promotion has failed, so the member gives up the lease. PostgreSQL is killed instead of shut down: a hanging
+        // replay does not react to a shutdown, and no client is connected.
         let epoch = record.epoch;
         let reason = ReleaseReason::PromotionFailed;
         return Decision::act(Action::Kill, Reason::GivesUpLease { epoch, reason });
@@ -66,6 +70,7 @@ fn promote(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     if let Some(decision) = diverged(view, record) {
         return decision;
     }
+    // The server may still receive WAL from an earlier leader, so the promise must be proven before the promotion.
     if pg.has_upstream || view.local.promise_proven != Some(record.epoch) {
         if failures_since_election(view, Job::Promise) >= ATTEMPTS {
             return give_up(view, record, ReleaseReason::CannotPromise);
@@ -123,7 +128,7 @@ fn restart(view: &View<'_>, record: &LeaderRecord) -> Decision {
     if let Some(decision) = bootstrap::await_other_servers(view) {
         return decision;
     }
-    // A restart would write other WAL at positions that the standbys already have.
+    // The disk has lost WAL. A restart would write other WAL at positions that the standbys may already have.
     if view.local.lost_wal && safety_rules().complete_wal {
         return give_up(view, record, ReleaseReason::WalLost);
     }
@@ -143,12 +148,13 @@ fn why_not_restarted(
 ) -> Option<ReleaseReason> {
     let failures = view.failures(Job::StartInPlace);
     let tried = view.now.since(view.local.pg_since).max(min_duration_of(failures));
+    // Until `failover_delay` has passed, the leader keeps trying to restart PostgreSQL.
     if tried < view.state.settings.failover_delay.duration() {
         return None;
     }
-    // Another member takes over at once only if this data can be rewound afterwards. Otherwise, all data would have to
-    // be copied, which costs more than a slightly shorter outage gains.
-    // A restart that an operator has requested can end with a kill, but has completed a checkpoint just before.
+    // After a crash, another member takes over at once only if this data can be rewound afterwards. Otherwise, all data
+    // would have to be copied, which costs more than a slightly shorter outage gains. A restart that an operator has
+    // requested does not count as a crash: it can end with a kill, but has completed a checkpoint just before.
     let crashed = data.shutdown_end.is_none() && !view.local.restart;
     if crashed && data.can_rewind && may_fail_over_at_once(view) {
         return Some(ReleaseReason::CrashedWithFailoverQuorum);
@@ -225,6 +231,8 @@ fn step_down(
     }
 }
 
+/// The holder's PostgreSQL is the primary. Records the timeline, admits clients, and then maintains the synchronous
+/// standbys.
 fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     // The log has granted another number, so this timeline could be confused with that of another member.
     if pg.timeline != record.reserved {
@@ -255,7 +263,8 @@ fn serve(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
         return view.unless_failed(Job::AdmitClients, admit);
     }
     let adjustment = sync::adjust(view, record, pg);
-    // Commits can be waiting for a change of the synchronous standbys.
+    // Commits can be waiting for a change of the synchronous standbys, so such a change precedes the creation of roles and
+    // slots.
     let is_urgent = adjustment.as_ref().is_some_and(|decision| {
         !decision.actions.is_empty() || matches!(decision.reason, Reason::Retrying { .. })
     });
@@ -311,6 +320,8 @@ pub(super) fn may_fail_over_at_once(view: &View<'_>) -> bool {
         && sync::has_election_quorum_without_me(view, ready)
 }
 
+/// Whether `member` could lead in place of this one, according to its recent status. If `written` is given, the member's lag
+/// is measured from that position.
 pub(super) fn can_replace(view: &View<'_>, member: &MemberName, written: Option<Lsn>) -> bool {
     let evidence = Evidence::Replacement { status: view.recent_peer(member), written };
     why_ineligible(view.state, member, &evidence).is_none()

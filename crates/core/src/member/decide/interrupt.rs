@@ -21,7 +21,7 @@ pub(super) fn decide(view: &View<'_>, job: Job) -> Decision {
 
 /// When and why the job is interrupted, unless it has ended by then.
 fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
-    // Most starts end within this time, and a clean shutdown can follow.
+    // Some jobs get this much time before they are killed. Most starts end within it, and a clean shutdown can then follow.
     let moment = view.timings.start_grace;
     let stopping = view.agent.stopping != Stopping::No;
     let since = view.agent.stopping_since;
@@ -44,6 +44,7 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
         }
         // After an interrupted rewind, all data must be copied, so it gets more time.
         Job::Rewind if stopping => Some((since + view.timings.switchover, Reason::StopsPostgres)),
+        // A fenced member keeps its PostgreSQL stopped, so it does not wait for a long recovery.
         Job::Start if view.state.fenced.contains(&view.me) => {
             Some((view.local.pg_since + moment, maintenance::why_fenced(view)))
         }
@@ -54,9 +55,12 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
         {
             Some((view.now, Reason::StopsPostgres))
         }
+        // The upgrade is being undone, so the keeper stops completing the new data.
         Job::AddFiles if view.state.upgrades.undoing.is_some() => {
             Some((view.now, Reason::UndoesUpgrade))
         }
+        // The leader has stopped PostgreSQL for an upgrade. Its work ends at the deadline of the attempt (rule U2), or at
+        // once if the attempt has ended.
         Job::Convert | Job::Link if view.local.upgrade.paused_at.is_some() => {
             match &view.state.upgrades.attempt {
                 Some(attempt) => {
@@ -66,6 +70,7 @@ fn interruption(view: &View<'_>, job: Job) -> Option<(BootInstant, Reason)> {
                 None => Some((view.now, Reason::CancelsUpgrade(UpgradeFailure::LeaseEnded))),
             }
         }
+        // The leader's restart is limited only if another member could take over.
         Job::StartInPlace => {
             let record = view.own_lease().filter(|record| holder::may_be_replaced(view, record))?;
             let limit = view.state.settings.start_limit(true);

@@ -36,6 +36,7 @@ pub(super) fn should_pause(view: &View<'_>, record: &LeaderRecord) -> bool {
     }
 }
 
+/// The decision of the holder while the applied leader record is in maintenance mode.
 pub(super) fn paused_holder(view: &View<'_>, record: &LeaderRecord) -> Decision {
     if !should_pause(view, record) {
         return Decision::wait(Reason::LeavesPause);
@@ -139,6 +140,7 @@ pub(super) fn fenced(view: &View<'_>) -> Option<Decision> {
                 .filter(|to| why_not_ready(view, record, to).is_none())
                 .or_else(|| best_candidate(view, record, pg));
             match to {
+                // A failed switchover is not repeated. A restore or an undo fences all members, so none could take over.
                 Some(to) if !failed && !is_restoring => {
                     switchover::begin(view, record, pg, to, why_fenced(view))
                 }
@@ -186,6 +188,7 @@ pub(super) fn why_fenced(view: &View<'_>) -> Reason {
     }
 }
 
+/// A fenced member votes although it cannot win, because its WAL counts towards the required position (rule S7).
 fn vote_as_ineligible(view: &View<'_>) -> Decision {
     let wait = Decision::wait(Reason::Fenced);
     let Some(open) = &view.state.election else { return wait };

@@ -107,7 +107,8 @@ fn decide_without_renewal(view: &View<'_>) -> Decision {
     if view.agent.is_stopped_side {
         return stopped_side(view);
     }
-    // A clone of a machine would release the lease of the original, or vote in its name.
+    // The log names this node with another address, so this machine may be a clone. It waits until the group has accepted
+    // the move, because a clone would release the lease of the original, or vote in its name.
     if view.agent.has_moved && view.own_lease().is_none() && safety_rules().known_address {
         return Decision::wait(Reason::AwaitsNewAddress);
     }
@@ -159,7 +160,8 @@ fn with_first_data(view: &View<'_>) -> Decision {
     }
 }
 
-/// The server runs as a standby without a source, so that an operator can read its data. It admits no client.
+/// The decision while two Raft groups have both accepted writes, and this one has stopped until an operator chooses a side
+/// (rule S13). The server runs as a standby without a source, so that an operator can read its data. It admits no client.
 fn stopped_side(view: &View<'_>) -> Decision {
     let may_start = matches!(view.local.data, DataView::Cluster(_))
         && !view.state.fenced.contains(&view.me)
@@ -185,6 +187,8 @@ fn without_lease(view: &View<'_>) -> Decision {
 fn unusable_data(view: &View<'_>) -> Option<Decision> {
     let reason = match (&view.local.data, view.state.system_identifier()) {
         (DataView::Unusable(why), _) => Reason::UnusableData(why.clone()),
+        // Data of another major version has another system identifier, too, but the module `upgrade` deals with it (rule
+        // U4).
         _ if upgrade::data_of_other_version(view).is_some() => return None,
         (DataView::Cluster(data), Some(wanted)) if data.system_identifier != wanted => {
             Reason::OtherSystem { found: data.system_identifier, expected: wanted }
@@ -205,6 +209,7 @@ fn unusable_data(view: &View<'_>) -> Option<Decision> {
             holder::give_up(view, record, release_reason)
         }
         None if matches!(view.local.pg, PgView::Running(_)) => Decision::act(Action::Stop, reason),
+        // An operator has requested a copy. That replaces unusable data, but not the data of another system.
         None if view.local.reinit && matches!(reason, Reason::UnusableData(_)) => {
             if view.state.is_standby_cluster() {
                 standby_cluster::copy(view, None)

@@ -17,7 +17,8 @@ fn blocked<'v>(view: &'v View<'_>) -> Option<&'v RunningPg> {
     }
 }
 
-/// The candidate of a switchover loses its sessions anyway, and so does each standby in a major upgrade.
+/// Whether the queries that hold back the replay must be ended now: writes wait for this standby, or it is about to lose its
+/// sessions anyway, as the candidate of a switchover or in a major upgrade.
 pub(super) fn must_unblock(view: &View<'_>) -> bool {
     let is_candidate =
         view.state.switchover.as_ref().is_some_and(|switchover| switchover.to == view.me)
@@ -25,7 +26,8 @@ pub(super) fn must_unblock(view: &View<'_>) -> bool {
     blocked(view).is_some_and(|pg| !pg.has_stuck_query && (is_candidate || writes_wait(view, pg)))
 }
 
-/// A query that reacts to no signal ends only with the server.
+/// Kills the server if writes wait for its replay, and the query that holds it back has not ended when it was terminated.
+/// Such a query ends only with the server.
 pub(super) fn kill_for_stuck_query(view: &View<'_>) -> Option<Decision> {
     let pg = blocked(view).filter(|pg| pg.has_stuck_query && view.local.job != Some(Job::Kill))?;
     writes_wait(view, pg).then(|| Decision::act(Action::Kill, Reason::KillsStuckQuery))
@@ -43,7 +45,8 @@ fn writes_wait(view: &View<'_>, pg: &RunningPg) -> bool {
     }
     let needed = state.settings.sync_policy().count;
 
-    // One of the other standbys becomes the leader. This member is needed unless enough of them remain.
+    // An election is open. If one of the other standbys wins, one fewer can acknowledge commits, so this member is needed
+    // unless there are more of them than a commit requires.
     if let Some(open) = &state.election {
         return prompt_standbys(view, open.former.as_ref()).count() <= needed;
     }
@@ -54,7 +57,9 @@ fn writes_wait(view: &View<'_>, pg: &RunningPg) -> bool {
         return pg.has_remote_apply && must_apply(view);
     }
 
-    // This standby connects only after its replay, and the leader may be waiting for that.
+    // This standby does not stream from the present leader, and connects only after its replay. If the leader is still being
+    // promoted or is waiting for standbys, this one is needed at once if there are too few others, and otherwise after one
+    // window.
     let leader_waits = view.recent_peer(&record.holder).is_some_and(|leader| {
         leader.in_recovery || !leader.admits_clients || !leader.commits_waited.is_zero()
     });

@@ -10,13 +10,15 @@ use crate::member::view::{PgView, Replay, View};
 
 /// A standby whose replay has stopped waits at most this long for a member that is down.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// It waits at most this long for the restarts of other members.
+/// A standby whose replay has stopped waits at most this long for the restarts of other members.
 const PATIENCE_WITH_RESTARTS: Duration = Duration::from_secs(1800);
 
 /// Whether a restart of this standby would leave the others available.
 pub(super) fn is_my_turn(view: &View<'_>) -> bool {
-    // By then, the others know of this member's need, and it knows of a restart that has just begun.
+    // The member waits for one window after its need has arisen. By then, the others know of this need, and the member knows
+    // of a restart that has just begun elsewhere.
     let is_known = view.local.restart_due.is_some_and(|at| view.now >= at + view.timings.window);
+    // A member without usable data will not admit clients soon, so it is not awaited.
     let serves = |peer: &PeerView| {
         peer.admits_clients || matches!(peer.data, Some(PeerData::Empty | PeerData::Unusable))
     };
@@ -31,6 +33,7 @@ fn others<'v>(view: &'v View<'_>) -> impl Iterator<Item = (&'v MemberName, &'v P
     names.filter_map(|name| Some((name, view.recent_peer(name)?)))
 }
 
+/// Whether another member is restarting, or needs a restart and has an earlier name.
 fn another_is_first(view: &View<'_>) -> bool {
     others(view).any(|(name, peer)| {
         peer.facts.restart.is_some_and(|restart| restart == Restart::Begun || *name < view.me)

@@ -15,7 +15,8 @@ const RELEASE_LIMIT: std::time::Duration = std::time::Duration::from_secs(1);
 
 pub(super) fn decide(view: &View<'_>) -> Decision {
     let lease = view.own_lease();
-    // The time of the checkpoint does not count: the shutdown would need it, too, but without writes.
+    // The time limit for a switchover begins when the last checkpoint has ended. A shutdown without a switchover would need
+    // that checkpoint, too, and clients could not write meanwhile.
     let checkpoints = &view.local.checkpoints;
     let prepared = checkpoints
         .running
@@ -52,8 +53,8 @@ pub(super) fn decide(view: &View<'_>) -> Decision {
     }
 }
 
-/// A supporter waits briefly until the leader no longer relies on it (rule F7). If the next one stopped, too, the leader's
-/// PostgreSQL would otherwise be suspended.
+/// Ends the agent. A supporter first waits briefly until the leader no longer relies on it (rule F7). Otherwise, the
+/// leader's PostgreSQL would be suspended if another supporter stopped, too.
 fn end(view: &View<'_>) -> Decision {
     let is_supporter = view
         .state

@@ -20,7 +20,8 @@ pub(super) fn preferred(view: &View<'_>, member: &MemberName) -> WalSource {
 
 /// Where this member gets its WAL now.
 pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
-    // Commits would wait for a synchronous standby that leaves. The leader replaces it first.
+    // A synchronous standby streams from the leader, whatever its tags say, until the leader has replaced it. Otherwise,
+    // commits would wait for it.
     let mut voters = view.state.sync.record().into_iter().flat_map(|sync| &sync.elections.voters);
     if voters.any(|voter| voter.member == view.me) {
         return WalSource::Leader;
@@ -30,7 +31,7 @@ pub(super) fn of_wal(view: &View<'_>, pg: &RunningPg) -> WalSource {
         return wanted;
     }
 
-    // The upstream standby sends nothing.
+    // If the upstream standby has sent nothing for `UPSTREAM_PATIENCE`, the member falls back to the leader.
     let awaits_wal = pg.following.is_some() && !pg.streaming;
     if pg.source == wanted && awaits_wal && view.now >= view.local.pg_since + UPSTREAM_PATIENCE {
         return WalSource::Leader;
@@ -88,13 +89,15 @@ pub(super) fn awaited_for_copy<'a>(view: &View<'a>) -> Option<(&'a MemberName, B
     Some((relay, view.now + view.timings.window))
 }
 
-/// A standby is not used after a copy has failed or has not helped, nor for an operator who distrusts the data, unless the
-/// leader's data is known to be damaged.
+/// Whether a standby may be the source of a copy. The leader is used instead after a copy has failed or has not helped. It
+/// is also used if an operator has requested the copy, unless the leader's own data is known to be damaged.
 fn may_copy_standby(view: &View<'_>) -> bool {
     let needs_leader = view.local.reinit && !view.state.leader_has(Unfit::DamagedPages);
     !needs_leader && view.failures(Job::Clone) == 0 && view.local.useless_copies.is_empty()
 }
 
+/// The standby to copy instead of the leader. One with the tag `clonefrom` is preferred, and then one through which this
+/// member would get its WAL.
 pub(super) fn standby_to_copy<'a>(view: &View<'a>) -> Option<&'a MemberName> {
     let state = view.state;
     let upstreams = cascade::upstreams(view.state, &view.me);

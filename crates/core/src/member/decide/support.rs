@@ -21,7 +21,8 @@ pub(super) fn terms(view: &View<'_>, record: &LeaderRecord) -> Option<Terms> {
     let wanted = wanted(view, present);
     let is_possible = match present {
         Some(present) => *present == wanted,
-        // A guard that refuses the terms must not cost the lease.
+        // New terms are offered only once between two applied renewals. If the guard refuses them, the next attempt has
+        // none, so that the refusal does not cost the lease.
         None => serves(view) && !view.has_offered_terms && view.agent.stopping == Stopping::No,
     };
     (is_possible && wanted.answers_needed() > 0).then_some(wanted)
@@ -49,7 +50,9 @@ fn wanted(view: &View<'_>, present: Option<&Terms>) -> Terms {
     }
 }
 
-/// Whether a suspension is near. If one member stops, the others may do so, too, and the shutdown of PostgreSQL needs time.
+/// Whether the leader must renew without supporters, because a suspension is near: answers are late, or the leader or a
+/// supporter is stopping (rule F7). If one member stops, the others may do so, too, and the shutdown of PostgreSQL needs
+/// time.
 pub(super) fn must_end(view: &View<'_>) -> bool {
     let stops = |terms: &Terms| {
         view.agent.stopping != Stopping::No

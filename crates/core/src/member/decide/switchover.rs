@@ -30,7 +30,7 @@ pub(crate) enum Unprepared {
 
 enum SwitchoverMove {
     Checkpoint,
-    /// For the running checkpoint, or until this time for the candidate.
+    /// Wait for the running checkpoint (`None`), or until this time for the candidate's replay.
     Wait(Option<BootInstant>),
     HandOver,
     Refuse(Unprepared),
@@ -55,6 +55,8 @@ pub(super) fn requested(
     let Some(reason) = why_not_ready(view, record, to) else {
         return advance(view, record, pg, to, Reason::SwitchesOver(to.clone()));
     };
+    // The candidate is not ready. Just after a change of the commit quorum, standbys may still be connecting, so the
+    // switchover is cancelled only after they have had time for that.
     let connected = sync::connected_at(view, pg);
     if view.now < connected {
         return Decision::wait(Reason::AwaitsStandbys).until(connected);
@@ -80,6 +82,7 @@ pub(super) fn begin(
     Decision::act(Action::Propose(Box::new(command)), reason)
 }
 
+/// The next step of the pending switchover to `to`.
 fn advance(
     view: &View<'_>,
     record: &LeaderRecord,
@@ -95,6 +98,7 @@ fn advance(
                 reason,
             );
         }
+        // The leader must stop in any case, so it does so without a switchover.
         SwitchoverMove::Refuse(_) if must_stop(view) => {
             return Decision::act(Action::Stop, Reason::StopsPostgres);
         }
@@ -145,6 +149,7 @@ fn await_replay(view: &View<'_>, round: &Round, to: &MemberName) -> SwitchoverMo
         Err(cause) => return SwitchoverMove::Refuse(Unprepared::CheckpointFailed(cause.clone())),
     };
     let time = view.timings.target_catch_up;
+    // The time counts from the candidate's last progress, or from the end of the checkpoint if the leader must stop.
     let limit = if must_stop(view) { round.checkpoint_ended } else { round.replayed.1 } + time;
     if view.now < limit {
         SwitchoverMove::Wait(Some(limit))

@@ -34,6 +34,8 @@ pub(super) fn before_clients(
         return Some(decision);
     }
     match &view.state.sync {
+        // No election quorum is recorded, so there is no barrier. Only the commit quorum with which the server has started
+        // may have to be replaced.
         SyncState::Async { .. } => {
             let alone = quorum_without_standbys(view);
             (pg.sync.commits.as_ref() != Some(&alone))
@@ -115,6 +117,8 @@ pub(super) fn connected_at(view: &View<'_>, pg: &RunningPg) -> BootInstant {
 /// ballot.
 fn leave_asynchronous(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Option<Decision> {
     let Some(wanted) = wanted(view, pg) else {
+        // No standby can be synchronous, or `synchronous_mode` is off. A quorum that was just set stays until its standbys
+        // have had time to connect.
         let connected = connected_at(view, pg);
         let set = pg.sync.commits.as_ref().is_some_and(CommitQuorum::is_meaningful);
         if set && view.now < connected {
@@ -166,6 +170,7 @@ fn reason_without_standbys(view: &View<'_>, record: &LeaderRecord) -> Reason {
     }
 }
 
+/// The next step towards the wanted quorums while an election quorum is recorded (rule S8); `None` if they are reached.
 fn next_step(
     view: &View<'_>,
     record: &LeaderRecord,
@@ -177,7 +182,8 @@ fn next_step(
     let Some(commits) = set_by_howdah else {
         return Some(set(view, record, sync.elections.commit_quorum()));
     };
-    // An election would miss the commits that these standbys acknowledge. The usual steps follow once commits wait.
+    // The election quorum does not cover the commit quorum, so an election could miss acknowledged commits (rule S8).
+    // Commits are blocked first, and the usual steps follow.
     if !commits.is_blocked() && !sync.elections.covers(commits) {
         return Some(set(view, record, CommitQuorum::blocked()));
     }
@@ -230,6 +236,7 @@ fn pass_barrier(
     if pg.sync.commits.as_ref() != Some(&wanted) {
         return set(view, record, wanted);
     }
+    // The quorum is set, but not proven yet. Setting it again repeats the proof.
     let Some(lsn) = pg.sync.proven_at else { return set(view, record, wanted) };
     if !is_flushed(pg, &wanted) && safety_rules().barrier {
         return Decision::wait(Reason::AwaitsFlush(wanted));
@@ -254,7 +261,8 @@ fn pass_barrier(
 fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
     let strict = view.state.settings.synchronous_mode_strict;
     let since = pg.sync.alone_since.map_or(view.now, |since| since.max(view.local.pg_since));
-    // In strict mode, commits would wait for ever for a WAL sender that hangs.
+    // If no standby streams, this leader may be the cause (rule W4). A standby that is connected, but confirms no WAL,
+    // suggests this only in strict mode, where commits would wait for ever for a WAL sender that hangs.
     let may_be_at_fault = pg.standbys.is_empty() && (strict || !pg.sync.has_silent_standby);
     if may_be_at_fault && holder::may_fail_over_at_once(view) {
         let delay = view.state.settings.failover_delay.duration();
@@ -282,6 +290,7 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
     if strict {
         return Decision::wait(Reason::BlocksWrites);
     }
+    // Standbys are connected, but none of them may be synchronous, so the leader does not wait.
     if !pg.standbys.is_empty() {
         return switch_to_asynchronous(view, record, AsyncReason::NoStandbyEligible);
     }
@@ -295,6 +304,7 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
 /// Whether this standby reports that it tries in vain to stream. One that catches up, or hangs, does not.
 fn cannot_connect(view: &View<'_>, record: &LeaderRecord, name: &MemberName) -> bool {
     let Some(peer) = view.recent_peer(name) else { return false };
+    // An older version does not report this, so it is sufficient that the standby does not stream.
     if view.state.members.get(name).is_some_and(|member| member.feature_level < V0_6_0) {
         return peer.streaming_epoch != record.epoch;
     }
@@ -311,6 +321,7 @@ fn record_quorum(view: &View<'_>, record: &LeaderRecord, elections: ElectionQuor
     Decision::act(change(view, record, Some(elections), AsyncReason::NotApplicable), reason)
 }
 
+/// Proposes this election quorum. `None` records that replication is asynchronous, for the reason `why`.
 fn change(
     view: &View<'_>,
     record: &LeaderRecord,
@@ -328,9 +339,11 @@ fn change(
     })))
 }
 
+/// Sets the commit quorum in PostgreSQL, and proves that it is in force (rule S8).
 fn set(view: &View<'_>, record: &LeaderRecord, commits: CommitQuorum) -> Decision {
     let is_set =
         matches!(&view.local.pg, PgView::Running(pg) if pg.sync.commits.as_ref() == Some(&commits));
+    // The setting is written, but commits wait for standbys only after the checkpointer has read it.
     if is_set && view.local.checkpoints.is_needed_for_quorum {
         return Decision::wait(Reason::QuorumAwaitsCheckpoint);
     }
@@ -367,6 +380,7 @@ fn wanted(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
     let connected =
         candidates.iter().filter(|candidate| present.standbys.contains(&candidate.standby)).count();
     let keep = may_connect && fewer && present.is_meaningful() && connected >= present.acks;
+    // The present quorum is not kept if commits need more acknowledgements now, or if the settings or the tags forbid it.
     let is_current = chosen.acks <= present.acks && is_permitted(view, &present);
     Some(if keep && is_current { present } else { chosen })
 }
@@ -393,6 +407,7 @@ pub(super) fn may_be_synchronous(view: &View<'_>, name: &MemberName) -> bool {
 /// The quorum of the standbys that will connect soon, according to their last status. It can be set while they
 /// are connecting. A standby that does not connect is replaced when others are connected.
 fn expected(view: &View<'_>, pg: &RunningPg) -> Option<CommitQuorum> {
+    // After a switchover, the former leader is included before its server runs, if there are too few standbys without it.
     let are_too_few =
         replay::prompt_standbys(view, None).count() < view.state.settings.sync_policy().count;
     let returning = if are_too_few { replay::returning_leader(view) } else { None };

@@ -20,7 +20,8 @@ use crate::text::Diagnostic;
 
 /// After this number of failures to put the new data in use, a leader releases the lease, and a standby copies the data.
 const SWAP_ATTEMPTS: u32 = 3;
-/// The same for the keeper's copy of its own files. It tries longer, because no undo is possible after a copy of the leader.
+/// The number of failures after which the keeper gives up copying its own files. It tries longer, because no undo is
+/// possible after a copy of the leader.
 const KEEPER_ATTEMPTS: u32 = 6;
 
 fn propose(id: u64, change: UpgradeChange, reason: Reason) -> Decision {
@@ -35,7 +36,8 @@ fn cancel(id: u64, cause: UpgradeFailure) -> Decision {
     propose(id, UpgradeChange::Cancel(cause.clone()), Reason::CancelsUpgrade(cause))
 }
 
-/// When the leader gives up.
+/// When the leader cancels the attempt, to stay within the permitted pause (rule U2); `None` until it begins to stop
+/// PostgreSQL.
 pub(super) fn deadline(view: &View<'_>, attempt: &Attempt) -> Option<BootInstant> {
     Some(
         view.local.upgrade.paused_at?
@@ -43,7 +45,8 @@ pub(super) fn deadline(view: &View<'_>, attempt: &Attempt) -> Option<BootInstant
     )
 }
 
-/// The preparation is not a job, because clients still write, and a synchronous standby may have to be replaced.
+/// The action with which the leader prepares a requested upgrade, if that is due. The preparation is not a job, because
+/// clients still write, and a synchronous standby may have to be replaced.
 pub(super) fn must_prepare(view: &View<'_>) -> Option<Action> {
     // The lease leaves maintenance mode only with its next renewal.
     if view.own_lease()?.paused {
@@ -70,6 +73,8 @@ pub(super) fn as_leader(view: &View<'_>) -> Option<Decision> {
     if let Some(cause) = why_cancelled(view, attempt) {
         return Some(cancel(id, cause));
     }
+    // The first bundle is the one in the log, and the second is the one that this agent has created. The leader converts the
+    // data, records the bundle, links its own files, and then completes the upgrade.
     let decision = match (&attempt.bundle, &work.bundle) {
         (Some(_), _) if !attempt.answers.contains_key(&view.me) => link(view, id),
         (Some(_), _) => complete(view, attempt),
@@ -96,7 +101,9 @@ fn why_cancelled(view: &View<'_>, attempt: &Attempt) -> Option<UpgradeFailure> {
     if let Some(cause) = &work.failure {
         return Some(UpgradeFailure::Failed(cause.clone()));
     }
-    // A new agent does not know for how long clients have been waiting.
+    // The attempt continues only if the server is in the state in which this agent has left it: serving before the pause,
+    // and stopped with a bundle afterwards. A new agent that finds the pause begun does not know for how long clients have
+    // been waiting, and cancels (rule U2).
     let is_as_expected = match work.paused_at {
         None => serves(view) && attempt.bundle.is_none(),
         Some(_) => view.local.pg == PgView::Stopped && work.bundle.is_some(),
@@ -116,6 +123,7 @@ fn complete(view: &View<'_>, attempt: &Attempt) -> Decision {
             && !state.fenced.contains(name)
             && (view.now < until || view.recent_peer(name).is_some())
     };
+    // Even if all members that may still answer succeed, there would be too few.
     if !state.has_enough_for(attempt, |name| attempt.data_of(name).is_some() || is_pending(name)) {
         let others = state.members.keys().filter(|name| attempt.data_of(name).is_none());
         return cancel(attempt.id, UpgradeFailure::NotReady(others.cloned().collect()));
@@ -145,6 +153,7 @@ fn end_of_grace(view: &View<'_>, attempt: &Attempt) -> Option<BootInstant> {
     Some(ready_at + wanted.min(available))
 }
 
+/// Builds the new data, and then reports this in the log.
 fn link(view: &View<'_>, id: u64) -> Decision {
     match view.local.upgrade.linked {
         Some(data_id) => answer(view, id, Ok(data_id)),
@@ -161,11 +170,13 @@ pub(super) fn as_standby(view: &View<'_>) -> Option<Decision> {
     let attempt = view.state.upgrades.attempt.as_ref()?;
     let bundle = attempt.bundle.as_ref()?;
     if let Some(answer) = attempt.answers.get(&view.me) {
+        // The member has answered. If it has built the new data, its server stays stopped until the attempt ends.
         return answer.map(|_| Decision::wait(Reason::AwaitsUpgrade));
     }
     if let Some(cause) = view.local.upgrade.failure.clone().or_else(|| obstacle(view, bundle)) {
         return Some(answer(view, attempt.id, Err(cause)));
     }
+    // A standby links its files only after it has replayed the leader's shutdown checkpoint (rule U1).
     Some(match &view.local.pg {
         PgView::Running(pg)
             if pg.replayed < bundle.old_end && safety_rules().upgrade_checkpoint =>
@@ -176,6 +187,7 @@ pub(super) fn as_standby(view: &View<'_>) -> Option<Decision> {
     })
 }
 
+/// Why this standby cannot build the new data from its own files.
 fn obstacle(view: &View<'_>, bundle: &Bundle) -> Option<Diagnostic> {
     let local = &view.local;
     let has_data = matches!(local.data, DataView::Cluster(_));
@@ -193,8 +205,8 @@ fn obstacle(view: &View<'_>, bundle: &Bundle) -> Option<Diagnostic> {
     Some(Diagnostic(text.to_owned()))
 }
 
-/// All members stop, and the keeper checks its old data. It changes nothing before the undo is complete, so any member
-/// can cancel it if the keeper is silent.
+/// The decision during an undo (rule U5): all members stop, and the keeper checks its old data. The keeper changes nothing
+/// before the undo is complete, so any member can cancel the undo if the keeper is silent.
 pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
     let upgrades = &view.state.upgrades;
     upgrades.undoing.as_ref()?;
@@ -206,9 +218,11 @@ pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
         return Some(cancel(id, UpgradeFailure::KeeperSilent(keeper.clone())));
     }
     let usual = maintenance::fenced(view).unwrap_or_else(|| Decision::wait(Reason::UndoesUpgrade));
+    // Only the keeper continues below, and only after it has done what any fenced member must do.
     if *keeper != view.me || !usual.actions.is_empty() {
         return Some(usual.until(limit.max(view.now + view.timings.window)));
     }
+    // The keeper may not have exchanged its data yet, so that the old data is still the one in use.
     let is_in_use = matches!(&view.local.data, DataView::Cluster(data)
         if data.system_identifier == last.previous.system_identifier);
     if let Some(cause) = &work.failure {
@@ -220,7 +234,7 @@ pub(super) fn undo(view: &View<'_>) -> Option<Decision> {
     if !work.has_old_data || is_in_use && view.failures(Job::FindOld) > 0 {
         return Some(act(view, id, UpgradeAction::FindOld { is_in_use }, Job::FindOld));
     }
-    // The new version could still accept writes (rule U5).
+    // While a member holds the lease, the new version could still accept writes (rule U5).
     if view.state.held().is_some() && safety_rules().undo_after_release {
         return Some(usual);
     }
@@ -237,6 +251,8 @@ pub(super) fn data_of_other_version<'v>(view: &'v View<'_>) -> Option<&'v Cluste
     (is_other && (is_known || has_outdated_state(view))).then_some(data)
 }
 
+/// Whether the applied state may be older than the data (rule U4): the promise is ahead of its epoch, or the data is already
+/// the result of an attempt that the state shows as unfinished.
 fn has_outdated_state(view: &View<'_>) -> bool {
     let bundle = view.state.upgrades.attempt.as_ref().and_then(|attempt| attempt.bundle.as_ref());
     let is_upgraded = matches!((&view.local.data, bundle), (DataView::Cluster(data), Some(bundle))
@@ -244,8 +260,8 @@ fn has_outdated_state(view: &View<'_>) -> bool {
     (view.local.promise > view.state.epoch() || is_upgraded) && safety_rules().upgrade_known_state
 }
 
-/// Such data is never started, and gives no ballot. It is replaced by the data that the member has built or kept, or else
-/// by a copy.
+/// The decision for data of another version than the cluster's. Such data is never started, and gives no ballot (rule U4).
+/// It is replaced by the data that the member has built or kept, or else by a copy.
 pub(super) fn replace_data(view: &View<'_>) -> Option<Decision> {
     let data = data_of_other_version(view)?;
     if has_outdated_state(view) {
@@ -287,17 +303,23 @@ fn may_copy(view: &View<'_>) -> bool {
     follower::leader(view).is_some_and(|record| record.holder != view.me)
 }
 
+/// The next step that puts the data in use which this member has built or kept for the upgrade `last`; `None` if it has no
+/// such data.
 fn use_own_data(view: &View<'_>, last: &Upgraded, data: &ClusterData) -> Option<Decision> {
     let epoch = view.state.epoch();
     let is_keeper = last.plan.keeper.as_ref() == Some(&view.me);
+    // The upgrade was undone, and only the keeper has the old data.
     if last.way_back == WayBack::Taken {
         return is_keeper.then(|| act(view, last.id, UpgradeAction::SwapBack { epoch }, Job::Swap));
     }
     let is_ready = last.ready.get(&view.me) == Some(&view.local.data_id);
+    // The new data is valid only if it was built from the data that the member has now.
     if !is_ready || data.system_identifier != last.previous.system_identifier {
         return None;
     }
     let keep_old = is_keeper && last.way_back == WayBack::Open;
+    // The keeper has only unpacked the bundle so far. While an undo is possible, it copies its files, because links would
+    // let the new version change the old data.
     if is_keeper && !view.local.upgrade.has_files {
         return Some(act(
             view,

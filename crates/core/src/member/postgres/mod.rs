@@ -205,6 +205,8 @@ impl Postgres {
     pub fn server_exited(&mut self, pid: i32, now: BootInstant) {
         self.reported = Some(pid);
         let known = self.stopped.take_if(|stopped| *stopped == pid).is_some();
+        // The report concerns the running server, or one that the member did not know of, which may have changed the data.
+        // The end of a server that the member has stopped was already processed.
         if self.server.pid == Some(pid) || self.server.pid.is_none() && !known {
             self.exited(now);
             self.stopped = None;
@@ -261,6 +263,8 @@ impl Postgres {
     }
 
     pub fn followed(&mut self, upstream: Upstream, now: BootInstant) {
+        // If the server leaves an upstream standby that has sent nothing for too long, this is noted, so that the member
+        // does not return to that standby at once.
         let has_waited = self.streaming_epoch() == Epoch(0)
             && self.server.following.is_some()
             && now.since(self.since) >= UPSTREAM_PATIENCE;
@@ -365,7 +369,8 @@ impl Postgres {
     }
 
     pub fn job_failed(&mut self, job: Job, why: Diagnostic, now: BootInstant) {
-        // The files may already name the new upstream server, so even a return to the previous one must write them again.
+        // After a failed attempt to follow, the configuration files may already name the new upstream server, so even a
+        // return to the previous one must write them again.
         if job == Job::Follow {
             self.server.following = None;
         }

@@ -23,6 +23,8 @@ impl Postgres {
             ProbeResult::Alive => self.server.unresponsive_since = None,
             ProbeResult::Working => {
                 self.server.unresponsive_since = None;
+                // The server has reported no status yet, but a restart would not help, so the time limits for its start
+                // begin again.
                 if self.server.status.is_none() {
                     self.since = now;
                 }
@@ -66,6 +68,7 @@ impl Postgres {
         {
             self.server.replayed_at = Some(now);
         }
+        // When the files of a tablespace disappear, one inspection is requested, which then finds the data unusable.
         let was_complete = before.as_ref().is_none_or(|server| !server.lacks_tablespace);
         self.inspect |= status.lacks_tablespace && was_complete;
         self.raise_disk_end(&status);

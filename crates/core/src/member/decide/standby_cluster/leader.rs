@@ -29,11 +29,15 @@ pub(super) fn request(view: &View<'_>) -> Option<Action> {
         match view.state.standby_leader() {
             // The present holder does not compete with its successor.
             Some(holder) if holder == name => false,
+            // An earlier incarnation of this member has the grant. The member takes it again unless another one has a higher
+            // rank.
             Some(holder) if *holder == view.me => rank > Some(own),
+            // Among members with the same rank, the first name wins.
             _ => rank.is_some_and(|rank| (rank, Reverse(name)) > (own, Reverse(&view.me))),
         }
     };
     let others = || view.state.members.keys().filter(|name| **name != view.me);
+    // The ranks can be compared once all expected members have reported their data, or have had enough time to do so.
     let has_waited = view.now >= view.agent.registered_at + view.timings.status_valid;
     let has_reported = |name| view.recent_peer(name).is_some_and(|peer| peer.data.is_some());
     let is_informed = has_waited
@@ -85,11 +89,13 @@ fn rank_of(view: &View<'_>, name: &MemberName, peer: &PeerView) -> Option<Leader
 /// Whether the grant has no holder who should keep it.
 fn is_vacant(view: &View<'_>, own: LeaderRank) -> bool {
     let Bootstrap::Granted { member, incarnation, .. } = &view.state.bootstrap else { return true };
+    // `request` has ruled out the present incarnation, so the grant belongs to an earlier one.
     if *member == view.me {
         return true;
     }
     let limit = view.timings.status_valid;
     let is_settled = view.now >= view.lease.record_seen + limit;
+    // A silent holder is replaced, but only after it has had time to report since the grant.
     let Some(peer) = view.peers.get(member).filter(|peer| peer.age < limit) else {
         return is_settled;
     };
@@ -107,5 +113,6 @@ fn is_vacant(view: &View<'_>, own: LeaderRank) -> bool {
     let is_behind = !peer.facts.gets_wal_of_source
         && !view.state.follows_archive()
         && view.now >= view.local.pg_since + limit;
+    // A running holder gives way to a better member only if it cannot catch up, or if it must not lead and this member may.
     is_settled && is_comparable && own > holder && (is_behind || !holder.may_lead && own.may_lead)
 }

@@ -22,7 +22,8 @@ use crate::member::view::{ClusterData, DataView, PgView, Replay, RunningPg, View
 
 /// Actions name this epoch, because the cluster has had no leader.
 const EPOCH: Epoch = Epoch(0);
-/// The source is examined often just after the stream has ended, because clients may be waiting for the promotion.
+/// The pauses between examinations of the source: the first applies just after the stream has ended, because clients may be
+/// waiting for the promotion, and the second applies later.
 const EXAMINATION_PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(2)];
 
 pub(super) fn decide(view: &View<'_>) -> Decision {
@@ -51,6 +52,7 @@ fn leads(view: &View<'_>) -> bool {
 pub(crate) fn upstream(view: &View<'_>) -> Option<(MemberName, WalSource)> {
     let leader = view.state.standby_leader()?;
     let source = match *leader == view.me {
+        // The grant belongs to an earlier incarnation of this member.
         true if !leads(view) => return None,
         _ if view.state.follows_archive() => WalSource::Archive,
         true => WalSource::External,
@@ -93,7 +95,8 @@ fn for_own_server(view: &View<'_>) -> Decision {
     }
 }
 
-/// Without a cause, the member has no usable data, or an operator has requested the copy.
+/// Copies the source if this member is the standby leader, and the standby leader otherwise. `cause` is `None` if the member
+/// has no usable data, or if an operator has requested the copy.
 pub(super) fn copy(view: &View<'_>, cause: Option<CloneCause>) -> Decision {
     let from = match upstream(view) {
         Some((from, _)) if view.agent.registered => from,
@@ -121,6 +124,8 @@ fn of_upstream(view: &View<'_>) -> Option<(u64, WalLine)> {
     Some((system, WalLine { end: leader.position, history: leader.history.clone() }))
 }
 
+/// Why the data must be replaced by a copy; `None` if there is no evidence against it. A running server is judged only while
+/// it has an upstream server and does not stream.
 fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
     if view.local.promoted_by_hand.is_some() {
         return Some(CloneCause::PromotedByHand);
@@ -135,6 +140,7 @@ fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
         return None;
     }
     let (system, theirs) = of_upstream(view)?;
+    // The upstream server belongs to another system. The data is kept, and `running` reports this.
     if system != data.system_identifier {
         return None;
     }
@@ -143,7 +149,8 @@ fn why_replaced(view: &View<'_>, data: &ClusterData) -> Option<CloneCause> {
         return Some(CloneCause::AbandonedBySource);
     }
     if pg.source == WalSource::External && pg.replay == Replay::RemovedAtSource {
-        // The error can be from before `restore_command` has found the segment.
+        // The source has removed the WAL that is needed. With a `restore_command`, this is no evidence: the error can be
+        // from before that command has found the segment.
         let has_archive = view.state.settings.standby_cluster.as_ref()?.restore_command().is_some();
         return (!has_archive).then_some(CloneCause::WalRemoved { from: pg.received });
     }
@@ -186,6 +193,8 @@ fn running(view: &View<'_>, data: &ClusterData, pg: &RunningPg) -> Decision {
     if pg.source != WalSource::External || pg.streaming {
         return Decision::wait(reason);
     }
+    // The standby leader has no stream from the source. It examines the source regularly, because a promotion requires that
+    // it has watched the source since the stream ended (rule P2).
     let is_recent = view.now.since(view.local.pg_since) < view.timings.promotion_request;
     let due = view.local.source.examined_at + EXAMINATION_PAUSES[usize::from(!is_recent)];
     if view.now < due {

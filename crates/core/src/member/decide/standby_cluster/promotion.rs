@@ -41,7 +41,7 @@ enum PromotionMove {
 }
 
 fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<PromotionMove, StandbyRefusal> {
-    // The operator's command has ended by then, and the source may have been started again.
+    // The request has expired: the operator's command has ended by now, and the source may have been started again.
     if view.now >= view.lease.record_seen + view.timings.promotion_request {
         return Err(StandbyRefusal::Interrupted);
     }
@@ -83,6 +83,8 @@ fn next(view: &View<'_>, attempt: u64, accepts: Risk) -> Result<PromotionMove, S
     }))
 }
 
+/// A member that has replayed WAL beyond the end of this member's, which the promotion would abandon. Fenced members are
+/// ignored.
 fn member_with_more_wal<'a>(
     view: &View<'a>,
     system: u64,
@@ -91,7 +93,7 @@ fn member_with_more_wal<'a>(
     view.state.members.keys().find(|name| {
         let peer =
             view.recent_peer(name).filter(|peer| peer.data == Some(PeerData::Cluster(system)));
-        // The received WAL can end within a record.
+        // The replayed position is compared, because the received WAL can end within a record.
         let end = peer.and_then(|peer| Some(Position { lsn: peer.replayed?, ..peer.position }));
         end.is_some_and(|end| end > report.own.end && end.lsn != report.own.end.lsn)
             && !view.state.fenced.contains(name)
