@@ -73,9 +73,6 @@ pub(super) fn adjust(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> 
         SyncState::Async { .. } => return leave_asynchronous(view, record, pg),
         SyncState::Sync(sync) => sync,
     };
-    if view.state.settings.synchronous_mode == Mode::Off {
-        return Some(switch_to_asynchronous(view, record, AsyncReason::ModeOff));
-    }
     next_step(view, record, pg, sync)
 }
 
@@ -177,6 +174,9 @@ fn next_step(
     pg: &RunningPg,
     sync: &SyncRecord,
 ) -> Option<Decision> {
+    if view.state.settings.synchronous_mode == Mode::Off {
+        return Some(switch_to_asynchronous(view, record, AsyncReason::ModeOff));
+    }
     // If `synchronous_standby_names` was changed by hand, restore the quorum that the log assumes.
     let set_by_howdah = pg.sync.commits.as_ref().filter(|commits| commits.acks > 0);
     let Some(commits) = set_by_howdah else {

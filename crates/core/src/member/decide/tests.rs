@@ -229,3 +229,29 @@ fn a_member_that_gets_no_connection_copies_only_if_commits_have_waited_for_it() 
     state.members.get_mut(&"n2".into()).unwrap().tags.nosync = true;
     assert!(!copies(&state, true, 15));
 }
+
+#[test]
+fn a_restarted_leader_without_standbys_stops_waiting_when_the_mode_is_switched_off() {
+    use crate::cluster::sync::choose::Mode;
+    use crate::cluster::sync::{CommitQuorum, Standby};
+    use crate::cluster::{SyncRecord, SyncState};
+
+    let standby = Standby { member: "n2".into(), data_id: crate::ids::DataId(2) };
+    let elections = CommitQuorum { acks: 1, standbys: [standby].into() }.election_quorum();
+    let mut state = state();
+    state.sync = SyncState::Sync(SyncRecord {
+        epoch: Epoch(3),
+        complete: [].into(),
+        generation: 1,
+        elections,
+    });
+    state.settings.synchronous_mode_strict = true;
+    let mut pg = RunningPg::default();
+    pg.sync.commits = Some(CommitQuorum::blocked());
+    for (mode, waits) in [(Mode::Quorum, true), (Mode::Off, false)] {
+        state.settings.synchronous_mode = mode;
+        let view = view(&state, "n1", PgView::Running(pg.clone()));
+        let decision = sync::before_clients(&view, state.leader.as_ref().unwrap(), &pg).unwrap();
+        assert_eq!(decision.actions.is_empty(), waits, "{decision:?}");
+    }
+}
