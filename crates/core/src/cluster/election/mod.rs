@@ -156,6 +156,7 @@ fn has_failed_again(state: &ClusterState) -> bool {
         return false;
     };
     state.feature_level >= V0_6_0
+        && change.kind == crate::cluster::ChangeKind::Election
         && change.from.as_ref() == Some(&record.holder)
         && record.renewals < RENEWALS_OF_A_RECOVERED_LEADER
 }
