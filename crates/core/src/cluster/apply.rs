@@ -127,7 +127,7 @@ pub(super) fn mark_complete(state: &mut ClusterState, member: &MemberName, data_
 }
 
 /// A change of leader with the fields that every kind has.
-pub(super) fn change_of(
+pub(crate) fn change_of(
     state: &ClusterState,
     kind: ChangeKind,
     to: &MemberName,

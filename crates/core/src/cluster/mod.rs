@@ -2,7 +2,7 @@
 
 pub mod access_control;
 pub mod activity;
-mod apply;
+pub(crate) mod apply;
 pub mod backup;
 pub mod command;
 pub mod election;

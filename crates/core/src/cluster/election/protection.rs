@@ -48,6 +48,11 @@ impl ClusterState {
         leaders
     }
 
+    /// The last leader that may have accepted writes.
+    pub fn last_writer(&self) -> Option<&MemberName> {
+        self.since_last_writer().last().map(|change| &change.to)
+    }
+
     /// The WAL that one of the last leaders is known to have had: that with which it won, and the start of its timeline.
     /// A member with this name and less WAL has other data, for example on a machine that had been replaced.
     pub fn held_by_last_leader(&self, leader: &MemberName) -> Option<LogPosition> {

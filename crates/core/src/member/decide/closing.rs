@@ -183,10 +183,12 @@ pub(super) fn is_conclusive(view: &View<'_>, open: &Election) -> bool {
     let is_protected = match view.state.protection() {
         Protection::None => false,
         // No quorum is recorded, so the ballot of any of the last leaders can close the election. If there are several, the
-        // proof needs the ballot of the last one in this list, which begins with the newest: a later leader may have been
-        // elected without all WAL, before `synchronous_mode` was turned on.
-        Protection::LeaderOnly => match &view.state.last_leaders()[..] {
-            [_, .., writer] => open.ballots.contains_key(writer),
+        // proof needs that of the last writer: a later leader may have been elected without all WAL, before
+        // `synchronous_mode` was turned on.
+        Protection::LeaderOnly => match view.state.last_writer() {
+            Some(writer) if view.state.last_leaders().len() > 1 => {
+                open.ballots.contains_key(writer)
+            }
             _ => true,
         },
         Protection::Quorum(_) => true,

@@ -255,3 +255,35 @@ fn a_restarted_leader_without_standbys_stops_waiting_when_the_mode_is_switched_o
         assert_eq!(decision.actions.is_empty(), waits, "{decision:?}");
     }
 }
+
+#[test]
+fn without_a_quorum_only_the_ballot_of_the_last_writer_is_conclusive() {
+    use crate::cluster::apply::change_of;
+    use crate::cluster::history::event::ChangeReason;
+    use crate::cluster::{Ballot, Change, ChangeKind};
+    use crate::ids::WallTime;
+
+    let mut state = ClusterState { feature_level: crate::FEATURE_LEVEL, ..state() };
+    state.settings.synchronous_mode = crate::cluster::sync::choose::Mode::Quorum;
+    // n1 has written. Then n2, and n1 again, have won an election, but have begun no timeline.
+    for (leader, timeline) in
+        [("n1", Some((Timeline(1), crate::ids::Lsn(0)))), ("n2", None), ("n1", None)]
+    {
+        let change = change_of(
+            &state,
+            ChangeKind::Election,
+            &leader.into(),
+            WallTime(0),
+            ChangeReason::Undo { to: 0 },
+        );
+        state.changes.push_back(Change { timeline, ..change });
+    }
+    for (voter, is_conclusive) in [("n1", true), ("n2", false)] {
+        let mut open = Election::after(state.leader.as_ref().unwrap(), OpenReason::Operator, None);
+        open.ballots.insert(voter.into(), Ballot::default());
+        assert_eq!(
+            closing::is_conclusive(&view(&state, "n3", PgView::Stopped), &open),
+            is_conclusive
+        );
+    }
+}
