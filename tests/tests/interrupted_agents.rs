@@ -3,7 +3,7 @@
 //! timeline that the replicated log has recorded.
 //!
 //! The points are those of `howdah_pgdata::failpoint`, which needs the feature `fault-injection`. A point consists of
-//! a name and a stage. The name is that of a `Request` or, if the request proposes a `Command`, that of the command.
+//! a name and a stage. The name is that of a `HostRequest` or, if the request proposes a `Command`, that of the command.
 
 // tier: deploy
 

@@ -12,7 +12,7 @@
 //!   the proof needs a [checkpoint](super::checkpoint).
 //!
 //! If the agent is killed, the setting may be in force or not, and the next agent proves it again.
-//! A completed proof is saved for the next agent, see `server/local/settings_proof.rs`.
+//! A completed proof is saved for the next agent, see `proofs.rs`.
 
 use std::time::Duration;
 
