@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use crate::schema::error::{ConfigError, Finding};
 use crate::schema::keys;
-use crate::schema::keys::patroni::{PARAMETERS_BY_ROLE, SITE};
+use crate::schema::keys::patroni::{LINES_BY_ROLE, PARAMETERS_BY_ROLE, SITE};
 use crate::schema::reader::{Origin, Report, one_line};
 use crate::schema::value::{Node, Place, Value};
 use crate::sections::{self, Config};
@@ -124,8 +124,9 @@ fn render(sources: &Sources, root: &Node, findings: Vec<Finding>, added: Vec<Str
     let (ignored, kept): (Vec<_>, Vec<_>) = others.into_iter().partition(is_ignored);
     // Findings about a password name its key, but concern another one.
     let is_password = |key: &str| key.ends_with(".password") && keys::find(key).is_some();
-    let lost =
-        kept.iter().filter(|finding| [PARAMETERS_BY_ROLE, SITE].contains(&finding.what.as_str()));
+    let lost = kept.iter().filter(|finding| {
+        [LINES_BY_ROLE, PARAMETERS_BY_ROLE, SITE].contains(&finding.what.as_str())
+    });
     let left_out =
         not_needed.iter().chain(&ignored).chain(lost).map(|finding| finding.key.as_str());
     let left_out = left_out.filter(|key| !is_password(key));

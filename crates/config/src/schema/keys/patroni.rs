@@ -39,6 +39,8 @@ pub(crate) const ONLY_CLUSTER_WIDE: [&str; 10] = [
 /// The messages for keys whose function is lost. `howdah import` leaves these keys out.
 pub(crate) const PARAMETERS_BY_ROLE: &str =
     "parameters for only one role are not supported, so these have no effect";
+pub(crate) const LINES_BY_ROLE: &str =
+    "lines for only one role are not supported, so these have no effect";
 pub(crate) const SITE: &str =
     "has no effect; a zone of Howdah fails over automatically, as a site of Patroni does";
 

@@ -75,12 +75,7 @@ impl Section<'_> {
                 let remedy = format!(
                     "move the lines that should always apply to `{list}`, and remove this key"
                 );
-                report.fail_check(
-                    place,
-                    &path,
-                    "lines for only one role are not supported",
-                    &remedy,
-                );
+                report.warn(place, &path, patroni::LINES_BY_ROLE, &remedy);
             }
             Some("parameters") => {
                 let remedy = "move those that should always apply to `parameters`";
