@@ -1,8 +1,10 @@
 //! Backups during faults, and members that get their data from a backup.
 
+use std::process::Stdio;
+
 use anyhow::{Context, Result, ensure};
 use howdah_tests::backups::{self, Hold, backed_up, backup_process};
-use howdah_tests::process::alive;
+use howdah_tests::process::{KillOnDrop, alive};
 use howdah_tests::{Cluster, wait_for};
 use nix::sys::signal::Signal;
 use serde_json::Value;
@@ -81,5 +83,24 @@ async fn a_member_is_built_from_a_backup_and_the_archive_on_another_member() -> 
     ensure!(refusal(&cluster, &["backup", "run", "--member", "n1"])?.contains("omit --member"));
     sql(&cluster, "ALTER ROLE postgres SET idle_session_timeout = 50").await?;
     cluster.howdah(&["backup", "run"])?;
+    cluster.check_logs()
+}
+
+/// The leader writes a new index at once, whereas a standby keeps it in its buffers until the next restartpoint.
+#[tokio::test]
+async fn an_incremental_backup_has_what_a_standby_had_not_written_for_the_previous_one()
+-> Result<()> {
+    let cluster = cluster_with("incremental", 2, &[]).await?;
+    let mut backup = cluster.howdah_command(&["backup", "run", "--full"]);
+    let mut backup = KillOnDrop(backup.stdout(Stdio::null()).spawn()?);
+    let mut tables = 0;
+    while backup.0.try_wait()?.is_none() {
+        tables += 1;
+        sql(&cluster, &format!("CREATE TABLE new_{tables} (id int PRIMARY KEY)")).await?;
+    }
+    ensure!(backup.0.wait()?.success());
+    cluster.howdah(&["backup", "run"])?;
+    let drilled = cluster.howdah(&["backup", "drill"])?;
+    ensure!(drilled.contains("the data is intact"), "{drilled}");
     cluster.check_logs()
 }

@@ -93,6 +93,12 @@ impl Local {
             ("annotation".to_owned(), format!("member={}", self.name)),
             ("pg1-database".to_owned(), order.database.to_owned()),
         ];
+        // pgBackRest finds unchanged files by their times on the primary, even if it copies them from a standby. The previous
+        // backup can then have an older copy than that time suggests, which only the WAL of that backup would repair.
+        // `delta` compares the contents instead.
+        if !order.full {
+            options.push(("delta".to_owned(), "y".to_owned()));
+        }
         if let Some(primary) = &order.primary {
             options.push(("backup-standby".to_owned(), "y".to_owned()));
             options.push(("pg2-database".to_owned(), order.database.to_owned()));
