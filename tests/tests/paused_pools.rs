@@ -99,7 +99,7 @@ async fn maintenance_only_delays_short_transactions() -> Result<()> {
     signal(&far.child, Signal::SIGSTOP)?;
     until_logged(&cluster, "proxy-1.log", "cannot control", warnings + 1).await?;
     maintain(&cluster, &near, &["switchover"]).await?;
-    ensure!(delays(&cluster) == 0 && count_in_log(&cluster, "pgbouncer-0.log", "RECONNECT")? == 0);
+    ensure!(delays(&cluster) == 0);
     signal(&far.child, Signal::SIGCONT)?;
     cluster.settle().await?;
     signal(&far_proxy.child, Signal::SIGSTOP)?;
@@ -110,6 +110,12 @@ async fn maintenance_only_delays_short_transactions() -> Result<()> {
     printed(&mut psql(&cluster, &near, "user=pgbouncer dbname=pgbouncer", "PAUSE"))?;
     let _proxy = Pgbouncer::start_proxy(&cluster, 0)?;
     the_leader_dies_during_a_pause(&mut cluster, &near).await?;
+    // After this signal, PgBouncer waits for all clients, including those of its console.
+    let mut near = near;
+    signal(&near.child, Signal::SIGTERM)?;
+    let near = std::cell::RefCell::new(&mut near.child.0);
+    wait_for("the end of PgBouncer", || async { near.borrow_mut().try_wait()?.context("it runs") })
+        .await?;
     cluster.check_logs()
 }
 

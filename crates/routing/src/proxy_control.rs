@@ -42,7 +42,7 @@ pub async fn run(
         });
         topologies.send_replace(topology.clone());
         if let Some(proxy) = &proxy {
-            proxy.update(&topology);
+            proxy.update(&PgBouncers::for_proxy(pgbouncers.as_ref(), &topology));
             if node.statuses.own().stopping && node.config.proxy.stop_delay.is_zero() {
                 proxy.stop_accepting();
             }

@@ -57,6 +57,12 @@ pub async fn run(
     let answers = watch::Sender::new(Answers::default());
     let expiry = Arc::new(Metrics::default());
     let members = || [&config.members, answers.borrow().control_addresses(clock::boot())].concat();
+    let mut controls = JoinSet::new();
+    let pgbouncers = config.pgbouncer.as_ref().and_then(|config| {
+        PgBouncers::start(config, Controller::SeparateProxy, |pgbouncer| {
+            controls.spawn(pgbouncer.run());
+        })
+    });
     let serve = async {
         let router =
             router(config, access.clone(), proxy.clone(), answers.subscribe(), expiry.clone());
@@ -65,11 +71,14 @@ pub async fn run(
             () = stop => {}
         }
         tokio::time::sleep(config.proxy.stop_delay).await;
+        if let Some(pgbouncers) = &pgbouncers {
+            pgbouncers.release().await;
+        }
         proxy.drain(config.proxy.drain_timeout).await;
     };
     tokio::select! {
         () = serve => {}
-        () = follow(config, &access, &proxy, &answers) => {}
+        () = follow(config, &access, &proxy, pgbouncers.clone(), &answers) => {}
         () = certificate::keep_valid(&access, members, &expiry) => {}
     }
     Ok(())
@@ -117,17 +126,12 @@ async fn follow(
     config: &SeparateProxyConfig,
     access: &Access,
     proxy: &Proxy,
+    mut pgbouncers: Option<PgBouncers>,
     answers: &watch::Sender<Answers>,
 ) {
     let mut changes = answers.subscribe();
     let mut last_route = None;
     let (mut tasks, mut asked) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
-    let start = |config| {
-        PgBouncers::start(config, Controller::SeparateProxy, |pgbouncer| {
-            drop(tasks.spawn(pgbouncer.run()))
-        })
-    };
-    let mut pgbouncers = config.pgbouncer.as_ref().and_then(start);
     let request = watch::Sender::new(RoutesRequest {
         max_lag_bytes: config.proxy.max_lag_bytes,
         proxy_id: rand::random_range(1..u64::MAX),
@@ -142,7 +146,7 @@ async fn follow(
             site: config.site.clone(),
             ..known
         };
-        proxy.update(&topology);
+        proxy.update(&PgBouncers::for_proxy(pgbouncers.as_ref(), &topology));
         if let Some(pgbouncers) = &pgbouncers {
             pgbouncers.follow(&topology);
         }

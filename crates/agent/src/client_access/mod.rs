@@ -23,6 +23,7 @@ use crate::context::Context;
 pub struct ClientAccess {
     proxy: Option<Arc<Proxy>>,
     agent_check: Option<Arc<TcpListener>>,
+    pgbouncers: Option<PgBouncers>,
 }
 
 impl ClientAccess {
@@ -44,17 +45,18 @@ impl ClientAccess {
                 Some(Arc::new(proxy.map_err(|why| why.to_string())?))
             }
         };
-        Ok(Self { proxy, agent_check })
+        Ok(Self { proxy, agent_check, pgbouncers: None })
     }
 
     /// Starts the tasks that serve the ports, PgBouncer and the virtual address.
-    pub fn begin(&self, context: &Arc<Context>) {
+    pub fn begin(&mut self, context: &Arc<Context>) {
         let node = &context.node;
         let tasks = &context.node.tasks;
         let pgbouncers =
             PgBouncers::start(&node.config.pgbouncer, Controller::Agent, |pgbouncer| {
                 tasks.spawn(&format!("PgBouncer {}", pgbouncer.address), pgbouncer, PgBouncer::run);
             });
+        self.pgbouncers.clone_from(&pgbouncers);
         let agent_check = self.agent_check.clone();
         let has_vip = node.config.vip.is_some();
         if self.proxy.is_none() && pgbouncers.is_none() && agent_check.is_none() && !has_vip {
@@ -84,9 +86,12 @@ impl ClientAccess {
         }
     }
 
-    /// Waits until the sessions that the proxy forwards to other members have ended, and resets
-    /// those that remain after `limit`.
+    /// Resumes PgBouncer. Then waits until the sessions that the proxy forwards to other members
+    /// have ended, and resets those that remain after `limit`.
     pub async fn drain(&self, limit: Duration) {
+        if let Some(pgbouncers) = &self.pgbouncers {
+            pgbouncers.release().await;
+        }
         if let Some(proxy) = &self.proxy {
             proxy.drain(limit).await;
         }

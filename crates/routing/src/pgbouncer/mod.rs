@@ -1,23 +1,26 @@
 //! Pauses PgBouncer while the primary stops for maintenance, so that its clients see a delay instead of an error.
 //!
 //! `PAUSE` ends when all transactions have ended, or after `pause_timeout`; the remaining transactions then get an error. A paused
-//! PgBouncer is resumed as soon as a primary accepts clients, and after [`MAX_PAUSE`] at the latest. It is also resumed at the
-//! start, because a process that died may have left it paused.
+//! PgBouncer is resumed as soon as a primary accepts clients, when this process ends, and after [`MAX_PAUSE`] at the latest. It is
+//! also resumed at the start, because a process that died may have left it paused.
 
+mod consoles;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use howdah_config::{PgbouncerConfig, parse_pgbouncer_address};
+use futures::future::join_all;
+use howdah_config::PgbouncerConfig;
 use howdah_core::Epoch;
-use howdah_pgdata::pgbouncer::Console;
 use howdah_pgdata::session::SessionError;
 use howdah_proxy::route::Topology;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use consoles::{Consoles, Paused, RESPONSE_LIMIT};
+
 /// A paused PgBouncer is resumed after this time, even without a primary.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
-/// Time limit for a response of the admin console, except to `PAUSE`.
-const RESPONSE_LIMIT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What PgBouncer has to do.
@@ -30,6 +33,8 @@ enum PauseRequest {
     /// Do nothing, because clients cannot use a primary yet.
     #[default]
     Unchanged,
+    /// Serve clients from now on, because this process ends.
+    Release,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,15 +43,18 @@ enum State {
     #[default]
     Unreachable,
     Serving,
+    /// It has got `PAUSE` for the leader of this epoch, and waits for its transactions.
+    Pausing(Epoch),
     /// It has paused for the leader of this epoch, or has failed to pause.
     Paused(Epoch),
+    Released,
 }
 
 /// The process that controls PgBouncer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Controller {
     Agent,
-    /// It sends no `RECONNECT`, because it resets the sessions with a former primary itself.
+    /// It sends no `RECONNECT` after a failover, because it resets the sessions with a former primary itself.
     SeparateProxy,
 }
 
@@ -69,7 +77,8 @@ impl PgBouncers {
             let (state, receiver) = watch::channel(State::default());
             start(PgBouncer {
                 address: address.clone(),
-                config: config.clone(),
+                consoles: Consoles::at(address, config),
+                pause_timeout: config.pause_timeout,
                 controller,
                 request: request.subscribe(),
                 state,
@@ -89,7 +98,29 @@ impl PgBouncers {
             }
             _ => PauseRequest::Unchanged,
         };
-        self.request.send_if_modified(|known| std::mem::replace(known, request) != request);
+        self.request.send_if_modified(|known| {
+            *known != PauseRequest::Release && std::mem::replace(known, request) != request
+        });
+    }
+
+    /// The topology for the proxy behind these PgBouncers. The proxy holds new connections only when they have got `PAUSE`,
+    /// because the logins that they have begun until then must complete.
+    pub fn for_proxy(all: Option<&Self>, topology: &Topology) -> Topology {
+        let mut topology = topology.clone();
+        if let Some((all, leader)) = all.zip(topology.leader.as_mut()) {
+            leader.handing_over &= all.states.iter().all(|state| *state.borrow() != State::Serving);
+        }
+        topology
+    }
+
+    /// Ends a pause, and begins no further one.
+    pub async fn release(&self) {
+        self.request.send_replace(PauseRequest::Release);
+        let released = self.states.iter().map(async |state| {
+            let _ = state.clone().wait_for(|state| *state == State::Released).await;
+        });
+        // A PgBouncer that does not answer must not keep this process from ending.
+        let _ = timeout(RESPONSE_LIMIT * 3, join_all(released)).await;
     }
 
     pub fn can_pause(&self) -> bool {
@@ -98,9 +129,8 @@ impl PgBouncers {
 
     /// Whether each PgBouncer has paused for the leader of this epoch, or cannot pause.
     pub fn have_paused(&self, epoch: Epoch) -> bool {
-        self.states
-            .iter()
-            .all(|state| [State::Paused(epoch), State::Unreachable].contains(&state.borrow()))
+        let done = [State::Paused(epoch), State::Unreachable, State::Released];
+        self.states.iter().all(|state| done.contains(&state.borrow()))
     }
 
     /// Waits until the result of `can_pause` or `have_paused` may have changed; without PgBouncers, forever.
@@ -115,7 +145,8 @@ impl PgBouncers {
 #[derive(Clone)]
 pub struct PgBouncer {
     pub address: String,
-    config: PgbouncerConfig,
+    consoles: Consoles,
+    pause_timeout: Duration,
     controller: Controller,
     request: watch::Receiver<PauseRequest>,
     state: watch::Sender<State>,
@@ -123,7 +154,7 @@ pub struct PgBouncer {
 
 impl PgBouncer {
     pub async fn run(mut self) {
-        self.resume().await;
+        self.insist(|| self.consoles.resume_all(false)).await;
         self.set(State::Serving);
         // The epoch of its server connections; `None` if none of them can lead to a former primary.
         let mut connections_of = None;
@@ -140,6 +171,10 @@ impl PgBouncer {
                     if connections_of.replace(epoch).is_some_and(|old| old < epoch) {
                         self.reconnect().await;
                     }
+                }
+                PauseRequest::Release => {
+                    self.set(State::Released);
+                    return std::future::pending().await;
                 }
                 _ => {}
             }
@@ -163,7 +198,7 @@ impl PgBouncer {
             self.set(State::Unreachable);
             sleep(RETRY_INTERVAL).await;
             // Unlike `RESUME`, this respects an operator's pause.
-            self.insist("SHOW VERSION").await;
+            self.insist(|| self.consoles.send_to_all("SHOW VERSION")).await;
             self.set(State::Serving);
         }
     }
@@ -171,69 +206,81 @@ impl PgBouncer {
     /// One application's machine with a silent PgBouncer must not prolong the pause for all others.
     async fn until_console_fails(&self) -> Result<(), SessionError> {
         sleep(RETRY_INTERVAL).await;
-        let console = self.console().await?;
-        loop {
-            sleep(RESPONSE_LIMIT).await;
-            console.command("SHOW VERSION", RESPONSE_LIMIT).await?;
-        }
+        self.consoles.until_failure().await
     }
 
     /// Returns when PgBouncer is resumed.
     async fn pause(&self, epoch: Epoch) {
-        let result = match self.send("PAUSE", self.config.pause_timeout).await {
-            // Several members can control the same PgBouncer.
-            Err(why @ SessionError::Statement { .. }) if why.to_string().contains("already") => {
-                Ok(())
-            }
-            other => other,
-        };
-        match &result {
-            Ok(()) => tracing::info!(pgbouncer = self.address, "paused PgBouncer"),
-            Err(SessionError::TimedOut(limit)) => tracing::warn!(
-                pgbouncer = self.address,
-                "PgBouncer has not paused within {limit:?}; its open transactions will get an error"
-            ),
-            Err(why) => tracing::warn!(pgbouncer = self.address, "cannot pause PgBouncer: {why}"),
-        }
-        self.set(State::Paused(epoch));
         let mut request = self.request.clone();
+        let processes = tokio::select! {
+            processes = self.send_pause(epoch) => processes,
+            _ = request.wait_for(|request| *request == PauseRequest::Release) => Vec::new(),
+        };
+        self.set(State::Paused(epoch));
         let has_ended = |request: &PauseRequest| {
             ![PauseRequest::Pause(epoch), PauseRequest::Unchanged].contains(request)
         };
-        if timeout(MAX_PAUSE, request.wait_for(has_ended)).await.is_ok() {
-            // After a restart, or a switchover that was given up, the next pause has the same epoch.
-            self.set(State::Serving);
-        } else {
+        let is_over = timeout(MAX_PAUSE, request.wait_for(has_ended)).await.is_ok();
+        // After a restart, or a switchover that was given up, the next pause has the same epoch.
+        let state = if is_over { State::Serving } else { State::Paused(epoch) };
+        self.set(state);
+        if !is_over {
             tracing::warn!(
                 pgbouncer = self.address,
                 "resuming PgBouncer without a primary: it was paused for {MAX_PAUSE:?}"
             );
         }
-        // A complete pause has closed all server connections. After `RESUME`, this command would break the new logins.
-        if result.is_err() {
-            self.reconnect().await;
+        let resumed = join_all(processes.iter().map(Paused::end)).await;
+        if resumed.is_empty() || resumed.contains(&false) {
+            if !resumed.contains(&true) {
+                let _ = self.consoles.send_to_all("RECONNECT").await;
+            }
+            self.insist(|| self.consoles.resume_all(true)).await;
         }
-        self.resume().await;
+        self.set(state);
     }
 
-    async fn resume(&self) {
-        self.insist("RESUME").await;
+    /// Returns when the transactions have ended, or after `pause_timeout`.
+    async fn send_pause(&self, epoch: Epoch) -> Vec<Paused> {
+        let sessions = match self.consoles.open_all().await {
+            Ok(sessions) => sessions,
+            Err(why) => {
+                tracing::warn!(pgbouncer = self.address, "cannot pause PgBouncer: {why}");
+                return Vec::new();
+            }
+        };
+        let to_prepare = AtomicUsize::new(sessions.len());
+        let pause = async |session| {
+            consoles::await_logins(&session).await;
+            if to_prepare.fetch_sub(1, Ordering::Relaxed) == 1 {
+                self.set(State::Pausing(epoch));
+            }
+            Paused::send(session, self.pause_timeout).await
+        };
+        let processes = join_all(sessions.into_iter().map(pause)).await;
+        match processes.iter().find_map(|process| process.failure.as_ref()) {
+            None => tracing::info!(pgbouncer = self.address, "paused PgBouncer"),
+            Some(SessionError::TimedOut(limit)) => tracing::warn!(
+                pgbouncer = self.address,
+                "PgBouncer has not paused within {limit:?}; its open transactions will get an error"
+            ),
+            Some(why) => tracing::warn!(pgbouncer = self.address, "cannot pause PgBouncer: {why}"),
+        }
+        processes
     }
 
-    /// Repeats a command until the console answers it.
-    async fn insist(&self, command: &str) {
+    /// Repeats an action until the console answers.
+    async fn insist<F: Future<Output = Result<(), SessionError>>>(&self, action: impl Fn() -> F) {
         let mut has_warned = false;
-        loop {
-            match self.send(command, RESPONSE_LIMIT).await {
-                Ok(()) => return,
-                Err(why) if why.to_string().contains("not paused") => return,
-                Err(why) if !std::mem::replace(&mut has_warned, true) => {
-                    tracing::warn!(
-                        pgbouncer = self.address,
-                        "cannot control PgBouncer, so maintenance causes errors for its clients: {why}"
-                    );
-                }
-                Err(_) => {}
+        while let Err(why) = action().await {
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    pgbouncer = self.address,
+                    "cannot control PgBouncer, so maintenance causes errors for its clients: {why}"
+                );
+            }
+            if *self.request.borrow() == PauseRequest::Release {
+                return;
             }
             self.set(State::Unreachable);
             sleep(RETRY_INTERVAL).await;
@@ -242,21 +289,9 @@ impl PgBouncer {
 
     async fn reconnect(&self) {
         if self.controller == Controller::Agent
-            && let Err(why) = self.send("RECONNECT", RESPONSE_LIMIT).await
+            && let Err(why) = self.consoles.send_to_all("RECONNECT").await
         {
             tracing::warn!(pgbouncer = self.address, "cannot send RECONNECT to PgBouncer: {why}");
         }
-    }
-
-    async fn send(&self, command: &str, limit: Duration) -> Result<(), SessionError> {
-        self.console().await?.command(command, limit).await
-    }
-
-    async fn console(&self) -> Result<Console, SessionError> {
-        // The address was checked when the configuration was read.
-        let (host, port) = parse_pgbouncer_address(&self.address).unwrap_or_default();
-        let role = &self.config.role;
-        let password = role.password.as_ref().map(|password| password.reveal());
-        Console::open(&host, port, &role.username, password, RESPONSE_LIMIT).await
     }
 }
