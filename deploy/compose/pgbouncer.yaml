@@ -13,6 +13,7 @@ services:
     entrypoint: [sh, -ec]
     command:
       - |
+        [ -r /run/secrets/userlist ] || { echo "user 999 cannot read userlist.txt; run: chown 999 userlist.txt" >&2; exit 1; }
         howdah pgbouncer config --proxy proxy:5000 --listen 0.0.0.0:6432 --auth-file /run/secrets/userlist > /tmp/pgbouncer.ini
         exec pgbouncer /tmp/pgbouncer.ini
     healthcheck: { test: [CMD, pg_isready, --port=6432] }

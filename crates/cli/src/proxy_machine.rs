@@ -27,6 +27,10 @@ pub(crate) fn on_this_machine(global: &Global) -> Option<SeparateProxyConfig> {
     load(global).ok().map(|(config, _)| config).filter(|config| !config.is_of_member)
 }
 
+pub(crate) fn is_file_of_proxy(file: &std::path::Path) -> bool {
+    Sources::for_listening(file).is_ok_and(|sources| SeparateProxyConfig::is_meant_by(&sources))
+}
+
 /// With `raft.password`, the certificate gets this role.
 pub(crate) fn access(config: &SeparateProxyConfig, role: Role) -> Result<Access, Failure> {
     certificates(config, role).map_err(|why| Failure::Usage(format!("tls: {why}")))

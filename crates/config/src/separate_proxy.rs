@@ -29,7 +29,7 @@ pub struct SeparateProxyConfig {
     pub tls: Option<Paths>,
     pub log: LogConfig,
     pub proxy: ProxyConfig,
-    /// Its address is that of `--pgbouncer`. Those in a member's file belong to that member.
+    /// `--pgbouncer` replaces its addresses. Those in a member's file belong to that member.
     pub pgbouncer: Option<PgbouncerConfig>,
     pub rest_listen: SocketAddr,
     /// Other machines may see the web page.
@@ -54,7 +54,7 @@ impl SeparateProxyConfig {
         Self::with_pgbouncer(sources, None)
     }
 
-    /// With an address, the section `pgbouncer` is read, too.
+    /// `address` is that of `--pgbouncer`.
     ///
     /// # Errors
     /// `ConfigError` with all errors if the configuration is invalid.
@@ -67,21 +67,46 @@ impl SeparateProxyConfig {
         let root = sources.complete_tree(None, &report)?;
         let top = Section::root(&report, &root);
         let mut config = read(&top, superuser(&root));
-        if let Some(address) = address {
-            if !top.section("proxy").has("read_write") {
-                top.error(
-                    "proxy",
-                    "has no read-write port for PgBouncer",
-                    "set `proxy.read_write`, or omit --pgbouncer",
-                );
+        let is_in_file = is_only_for_proxy(&root, report.container)
+            && root.at(&["pgbouncer", "addresses"]).is_some();
+        if address.is_some() && !top.section("proxy").has("read_write") {
+            top.error(
+                "proxy",
+                "has no read-write port for PgBouncer",
+                "set `proxy.read_write`, or omit --pgbouncer",
+            );
+        }
+        if address.is_some() || is_in_file {
+            let mut pgbouncer = pgbouncer::read(&top);
+            if let Some(address) = address {
+                pgbouncer.addresses = vec![address.to_owned()];
             }
-            config.pgbouncer = Some(PgbouncerConfig {
-                addresses: vec![address.to_owned()],
-                ..pgbouncer::read(&top)
-            });
+            config.pgbouncer = Some(pgbouncer);
         }
         Ok((config, report.into_warnings()?))
     }
+
+    /// Whether the configuration was written for a proxy, even if it has mistakes.
+    pub fn is_meant_by(sources: &Sources) -> bool {
+        let sources = Sources { is_for_proxy: true, ..sources.clone() };
+        let report = sources.report();
+        let root = sources.complete_tree(None, &report);
+        root.is_ok_and(|root| is_only_for_proxy(&root, report.container))
+    }
+}
+
+/// A proxy also accepts the configuration of a member. In the image, that needs none of these keys.
+fn is_only_for_proxy(root: &Node, container: Container) -> bool {
+    let of_member: [&[&str]; 5] = [
+        &["postgresql", "data_dir"],
+        &["raft", "data_dir"],
+        &["raft", "self_addr"],
+        &["bootstrap"],
+        &["witness"],
+    ];
+    container != Container::Image
+        && root.at(&["proxy"]).is_some()
+        && of_member.iter().all(|key| root.at(key).is_none())
 }
 
 /// The proxy itself needs neither value, so a mistake in them is not reported.

@@ -40,7 +40,7 @@ fi
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-  systemctl disable --now howdah.service || :
+  systemctl disable --now howdah.service howdah-proxy.service || :
 fi
 
 %postun
@@ -51,6 +51,7 @@ fi
 %files
 /usr/bin/howdah
 /usr/lib/systemd/system/howdah.service
+/usr/lib/systemd/system/howdah-proxy.service
 /usr/share/bash-completion/completions/howdah
 /usr/share/fish/vendor_completions.d/howdah.fish
 /usr/share/%{name}

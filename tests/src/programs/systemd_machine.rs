@@ -115,8 +115,11 @@ impl SystemdMachine {
         test_env: &TestEnv,
     ) -> Result<Option<Self>> {
         let dir = test_env.dir.join(netns);
-        fs::create_dir(&dir)?;
-        std::os::unix::fs::symlink(system, dir.join("system"))?;
+        // A machine that has run before keeps its files.
+        if !dir.exists() {
+            fs::create_dir(&dir)?;
+            std::os::unix::fs::symlink(system, dir.join("system"))?;
+        }
         Self::boot_in(dir, Some(netns), test_env).await
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use howdah_tests::net::Net;
 use howdah_tests::programs::systemd_machine::SystemdMachine;
 
@@ -39,9 +39,9 @@ fn lintian_and_rpmlint_report_no_error() -> Result<()> {
 #[tokio::test]
 async fn the_deb_is_installed_upgraded_under_load_and_removed() -> Result<()> {
     let mut shell = Shell::new("package")?;
-    let (Some(system), Some(net)) = (shell.system("machine")?, Net::or_skip()?) else {
-        return shell.passed();
-    };
+    // Building the system needs root, too.
+    let Some(system) = shell.system("machine")? else { return shell.passed() };
+    let net = Net::new(4)?;
     shell.run(&format!("for n in 1 2; do FORMATS=deb REVISION=$n {DIST} $n; done"))?;
     let mut machines = Vec::new();
     for node in 1..=3 {
@@ -55,9 +55,13 @@ async fn the_deb_is_installed_upgraded_under_load_and_removed() -> Result<()> {
     }
     net.enter(Net::CLIENTS)?;
     shell.prelude += SSH;
-    let result = install(&mut shell)
-        .and_then(|()| upgrade_under_load(&shell))
-        .and_then(|rows| remove(&shell, &rows));
+    let result = async {
+        install(&mut shell)?;
+        let rows = upgrade_under_load(&shell)?;
+        application_machine(&shell, &system, &net).await?;
+        remove(&shell, &rows)
+    };
+    let result = result.await;
     result.inspect_err(|_| {
         eprintln!("{}", shell.run("everywhere 'journalctl -u howdah -n 15'").unwrap_or_default())
     })?;
@@ -111,6 +115,46 @@ fn install(shell: &mut Shell) -> Result<()> {
     ensure!(dsn.contains("sslmode=verify-full"), "{dsn}");
     shell.variables.extend([("DSN", dsn), ("PGPASSWORD", "for-tests".to_owned())]);
     shell.run("psql \"$DSN\" -c 'CREATE TABLE t (id int)'").map(drop)
+}
+
+/// Follows docs/applications.md and docs/pgbouncer.md, with the commands and the file that these pages print.
+async fn application_machine(shell: &Shell, system: &str, net: &Net) -> Result<()> {
+    let name = net.name(4);
+    let boot = async || {
+        let machine = SystemdMachine::boot_system(system.as_ref(), &name, &shell.test_env).await?;
+        let machine = machine.context("the machine cannot be started")?;
+        shell.run(&format!("echo {} >root@10.77.4.2", machine.pid()))?;
+        anyhow::Ok(machine)
+    };
+    let machine = boot().await?;
+    let dsn = shell.run(
+        r#"steps() { sed -n "/^#* $2/,/^#* $3/p" "$CHECKOUT/docs/$1"; }
+        on 4 'cat >/tmp/howdah.deb; apt-get install -y /tmp/howdah.deb' <2/*.deb
+        howdah pki issue viewer app --dir main/pki; tar -cC main/pki app | on 4 'tar -xC /root'
+        steps applications.md 'Set up the proxy' Other >proxy.md
+        on 4 "cd /root; $(sed -n 's/^   # install/install/p' proxy.md)"
+        sed -n '/```yaml/,/```$/s/^   \([a-z]\)/\1/p' proxy.md | sed -E 's/10\.0\.0\.(.)/10.77.\1.2/g' | on 4 'cat >/etc/howdah/howdah.yml'
+        on 4 "$(sed -n '/# install/d; s/^   # //p' proxy.md)"
+        on 4 'echo \"app\" \"for-tests\" >/etc/pgbouncer/userlist.txt'
+        on 4 "$(steps pgbouncer.md 'Set up$' 'A sidecar' | sed -n 's/^   # //p')""#,
+    )?;
+    let dsn = dsn.lines().last().context("no string")?;
+    let write = format!(
+        r#"on 4 'PGPASSWORD=for-tests pgbench -n -f /root/write.sql -R 50 -c 4 -T '$SECONDS_TO_RUN' "{dsn}" 2>&1'"#
+    );
+    let once = format!("SECONDS_TO_RUN=1; {write}");
+    shell.run("on 4 'echo \"INSERT INTO t VALUES (0)\" >/root/write.sql'")?;
+    shell.eventually(&once, "number of failed transactions: 0").await?;
+    let line = format!(
+        "SECONDS_TO_RUN=4; (while [ ! -e switched ]; do {write} || exit; done) & load=$!
+        on 1 'howdah switchover --yes; howdah ready --wait 60'; touch switched; wait $load"
+    );
+    shell.run(&line)?;
+    shell.expect("on 4 'journalctl -u howdah-proxy'", "paused PgBouncer")?;
+    shell.run("on 4 sync")?;
+    drop(machine);
+    let _machine = boot().await?;
+    shell.eventually(&once, "number of failed transactions: 0").await
 }
 
 /// Returns the acknowledged rows.

@@ -7,10 +7,11 @@ pub mod explain;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use howdah_config::{Config, ConfigError, Finding, Place, Sources};
+use howdah_config::{Config, ConfigError, Finding, Place, SeparateProxyConfig, Sources};
 use howdah_core::report::ClusterReport;
 use howdah_core::status::MemberState;
 use howdah_guard::environment;
+use howdah_pki::TlsStore;
 use howdah_rpc::control::{ConfigHistoryRequest, EditConfigRequest, GetConfigRequest};
 use serde::Serialize;
 
@@ -183,7 +184,8 @@ async fn check(global: &Global, args: &CheckArgs) -> Result<u8, Failure> {
         errors,
         warnings,
     };
-    output::print(&output::render(global.output, &verdict, || for_people(&verdict))?)?;
+    let is_of_proxy = crate::proxy_machine::is_file_of_proxy(&file);
+    output::print(&output::render(global.output, &verdict, || for_people(&verdict, is_of_proxy))?)?;
     Ok(if verdict.fine { DONE } else { USAGE })
 }
 
@@ -194,6 +196,9 @@ async fn findings(
     args: &CheckArgs,
 ) -> Result<Vec<Finding>, ConfigError> {
     let sources = Sources { ask_postgres: !args.only_static, ..Sources::for_listening(file)? };
+    if SeparateProxyConfig::is_meant_by(&sources) {
+        return of_proxy(sources, file, args);
+    }
     let (config, mut findings) = match Config::from_sources(&sources) {
         Ok(read) => read,
         Err(ConfigError::Invalid { findings, warnings, .. }) => {
@@ -218,6 +223,31 @@ async fn findings(
         }
         sources.locate(&mut of_machine);
         findings.extend(of_machine);
+    }
+    Ok(findings)
+}
+
+/// The same for the file of a separate proxy.
+fn of_proxy(sources: Sources, file: &Path, args: &CheckArgs) -> Result<Vec<Finding>, ConfigError> {
+    let (config, mut findings) = match SeparateProxyConfig::from_sources(sources) {
+        Err(ConfigError::Invalid { findings, warnings, .. }) => {
+            return Ok([findings, warnings].concat());
+        }
+        read => read?,
+    };
+    if let Some(paths) = config.tls.filter(|_| !args.only_static)
+        && let Err(why) = TlsStore::load(paths, Some(&config.scope))
+    {
+        findings.push(Finding {
+            file: file.to_owned(),
+            place: Place::Whole,
+            key: "tls".to_owned(),
+            what: why.to_string(),
+            remedy: "copy the files that `howdah pki issue viewer NAME` creates".to_owned(),
+            fails_check: true,
+            not_needed: false,
+            is_advice: false,
+        });
     }
     Ok(findings)
 }
@@ -305,7 +335,7 @@ pub(super) fn document(json: &str) -> Result<serde_json::Value, Failure> {
         .map_err(|error| Failure::Error(format!("the member's answer is not valid JSON: {error}")))
 }
 
-fn for_people(verdict: &Verdict) -> String {
+fn for_people(verdict: &Verdict, is_of_proxy: bool) -> String {
     let mut text = String::new();
     for error in &verdict.errors {
         text += &format!("error: {}\n", error.text);
@@ -320,7 +350,8 @@ fn for_people(verdict: &Verdict) -> String {
         text.extend(warnings.iter().map(|warning| format!("warning: {}\n", warning.text)));
     }
     if verdict.fine {
-        text += &format!("{}: fine\n", verdict.file);
+        let purpose = if is_of_proxy { " for `howdah proxy`" } else { "" };
+        text += &format!("{}: fine{purpose}\n", verdict.file);
     }
     text
 }

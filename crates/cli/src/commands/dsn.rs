@@ -18,6 +18,8 @@ use crate::failure::{DONE, Failure};
 use crate::output;
 use crate::output::dsn::{self, Limits, Route, Target, Verification, advice};
 
+const PGBOUNCER_PORT: u16 = 6432;
+
 /// The output for programs.
 #[derive(Debug, Serialize)]
 pub struct DsnView {
@@ -30,14 +32,17 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let mut target = target(global, &status, &args.target)?;
     target.limits_sending = !args.bulk_load;
+    let of_pgbouncer = adapt_to_pgbouncer(&mut target, &args.target);
     if let Some(why) = advice::refusal(args.format, &target) {
         return Err(Failure::Refused(why));
     }
     let dsn = dsn::render(args.format, &target);
-    let warning = advice::warning(args.format, &target);
+    let warning = advice::warning(args.format, &target).or(of_pgbouncer);
     // A proxy with `raft.password` has no file with the CA.
-    let lacks_ca =
-        target.verification.is_none() && !args.target.no_verify && ca_file(global).is_none();
+    let lacks_ca = target.verification.is_none()
+        && !args.target.no_verify
+        && !names_pgbouncer(&args.target)
+        && ca_file(global).is_none();
     let warning = warning.or_else(|| {
         let text = "this string does not verify the server; give the client a member's ca.crt, and name it with --sslrootcert";
         (lacks_ca && status.members.iter().all(|member| member.facts.uses_member_certificate)).then(|| text.to_owned())
@@ -56,6 +61,26 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
         let _ = writeln!(std::io::stderr(), "howdah: {remark}");
     }
     Ok(DONE)
+}
+
+fn names_pgbouncer(args: &TargetArgs) -> bool {
+    args.proxy.as_ref().is_some_and(|proxy| proxy.port == PGBOUNCER_PORT)
+}
+
+/// With the output of `howdah pgbouncer config`, PgBouncer offers its clients no TLS, which they do not need on its own machine.
+/// Returns a warning.
+fn adapt_to_pgbouncer(target: &mut Target, args: &TargetArgs) -> Option<String> {
+    if !names_pgbouncer(args) || target.verification.is_none() {
+        return None;
+    }
+    if target.route != Route::LocalProxy {
+        let text =
+            "this string needs TLS; if PgBouncer has no client_tls_cert_file, add --no-verify";
+        return Some(text.to_owned());
+    }
+    target.verification = None;
+    let text = "--sslrootcert is ignored, because the string is for PgBouncer on the same machine";
+    args.sslrootcert.is_some().then(|| text.to_owned())
 }
 
 /// A script that captures both, as with `$(howdah dsn 2>&1)`, would take a remark for a part of the string.

@@ -45,7 +45,15 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
     user_name::ensure()?;
     let file = config_file(global);
     let usage = |error: &dyn std::fmt::Display| Failure::Usage(error.to_string());
-    let (config, warnings) = Config::load(&file).map_err(|error| usage(&error))?;
+    let (config, warnings) = Config::load(&file).map_err(|error| {
+        if !crate::proxy_machine::is_file_of_proxy(&file) {
+            return usage(&error);
+        }
+        usage(&format!(
+            "{} describes a proxy, not a member; run `howdah proxy`, or the service howdah-proxy",
+            file.display()
+        ))
+    })?;
     // The agent reads them.
     create_secrets(&config.missing_secrets, drop_to(&config)?.map(|(uid, gid, _)| (uid, gid)))?;
     let file = std::path::absolute(&file).map_err(Failure::io(file.display()))?;

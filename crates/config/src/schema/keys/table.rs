@@ -98,7 +98,7 @@ pub const KEYS: &[Key] = &[
     own("proxy.accept_proxy_protocol", Boolean, Fixed("false"), Restart, "Requires that clients send a PROXY header, version 1 or 2. Use this behind a load balancer that sends it."),
     own("proxy.send_proxy_protocol", Boolean, Fixed("false"), Restart, "Sends a PROXY header, version 2, to the server. PostgreSQL itself does not support this."),
     own("proxy.threads", Number(1, i64::MAX), Derived("one per core, at most 4"), Restart, "Threads for the proxy's sessions."),
-    own("pgbouncer.addresses", Text("list of HOST:PORT or DIRECTORY:PORT"), Nothing, Restart, "PgBouncers that this member pauses during a switchover, and that it reconnects after a failover. See docs/proxy.md."),
+    own("pgbouncer.addresses", Text("list of HOST:PORT or DIRECTORY:PORT"), Nothing, Restart, "PgBouncers that this member or separate proxy pauses during planned maintenance. See docs/pgbouncer.md."),
     own("pgbouncer.username", Text("role"), Fixed("pgbouncer"), Restart, "One of PgBouncer's `admin_users`. Over a socket, `pgbouncer` needs no password if PgBouncer runs as the same OS user as Howdah."),
     own("pgbouncer.password", Text("text"), Nothing, Restart, "Password of this user."),
     own("pgbouncer.password_file", Text("path"), Nothing, Restart, PASSWORD_FILE),

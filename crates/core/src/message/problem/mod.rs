@@ -187,6 +187,18 @@ fn more_databases(count: usize) -> String {
     if count == 0 { String::new() } else { format!(" (and {count} more)") }
 }
 
+/// `cause` is a message of pgBackRest or of the operating system.
+fn store_remedy(cause: &str) -> &'static str {
+    if cause.contains("Read-only file system") {
+        return "under systemd, run `systemctl edit howdah` on each member, add the store's directory to `ReadWritePaths=` \
+                in the section [Service], and run `systemctl restart howdah`; otherwise, mount its volume for writing";
+    }
+    if cause.contains("Permission denied") {
+        return "make the store's directory writable for the user that runs PostgreSQL";
+    }
+    "check that the store is reachable, accepts this member's credentials and has free space"
+}
+
 /// The usual starting values for a dedicated server.
 fn memory_options(memory_mb: u64) -> String {
     let buffers = memory_mb / 4;

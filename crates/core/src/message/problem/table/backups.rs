@@ -32,9 +32,9 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// [Backup stores](backup-stores.md#when-the-store-moves-or-fails).
         NotArchiving = "not_archiving", Error, [PerCluster],
         Problem::Backup(Backup::NotArchiving { waiting: count, cause }) => {
+            let remedy = store_remedy(&cause.0);
             "WAL cannot be archived, and {count} segments are waiting ({cause})",
-            "check that the store is reachable, accepts this member's credentials and has free space; until then, WAL \
-             accumulates in pg_wal on all members"
+            "{remedy}; until then, WAL accumulates in pg_wal on all members"
         }
         /// One of [two stores](second-store.md) fails or is slow. The other one has the WAL, so `pg_wal` does not grow.
         StoreBehind = "store_behind", Warning, [PerMember],

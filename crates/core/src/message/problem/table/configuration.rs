@@ -44,7 +44,8 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         DefaultMemory = "default_memory", Advice, [PerMember], Problem::DefaultMemory { memory_mb: size } => {
             let values = memory_options(*size);
             "PostgreSQL has its default of 128 MB for shared_buffers, although each server has {size} MB of memory",
-            "if that memory is meant for one server alone, run `howdah edit-config {values}`"
+            "if that memory is meant for one server alone, run `howdah edit-config {values}`; with the chart, \
+             set these in `settings.postgresql.parameters`"
         }
         /// `howdah doctor` checks the file on its own machine. With an error, Howdah does not start or reload.
         ConfigurationError = "configuration_error", Error, [PerMember],

@@ -21,7 +21,7 @@ mod slots;
 
 use super::{
     Announce, Definition, Description, SeverityRule, kind_of_ids, memory_options, more_databases,
-    overrides, step_before_vacuum,
+    overrides, step_before_vacuum, store_remedy,
 };
 use crate::cluster::backup::{BackupProblem as Backup, StoreTask};
 use crate::message::{postgres_version, seconds as time};
