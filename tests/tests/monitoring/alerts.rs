@@ -125,12 +125,49 @@ fn panels_are_complete_and_do_not_overlap() -> Result<()> {
         );
         let [x, y, w, h] =
             ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap_or(0));
+        for target in panel["targets"].as_array().into_iter().flatten() {
+            let count = |part| target["expr"].as_str().unwrap_or_default().matches(part).count();
+            ensure!(count("$scope") == count("$namespace"), "{target}");
+        }
         ensure!(
             w > 0 && x + w <= 24 && (x..x + w).all(|x| (y..y + h).all(|y| cells.insert((x, y)))),
             "{panel}"
         );
     }
     Ok(())
+}
+
+/// Each case has samples, and the values that panels must show for the cluster `pg` in the namespace `db` after ten minutes.
+#[test]
+fn panels_show_the_right_values() -> Result<()> {
+    let (panels, mut tests) = (panels()?, Vec::new());
+    for case in serde_json::from_str::<Vec<Value>>(include_str!("dashboard.json"))? {
+        let pairs = |object: &Value| object.as_object().cloned().unwrap_or_default();
+        let series = pairs(&case["samples"]).into_iter().map(|(series, values)| {
+            let namespace = if series.contains("namespace") { "" } else { "namespace='db'," };
+            let series = series.replacen('{', &format!("{{{namespace}scope='pg',"), 1);
+            json!({ "series": series, "values": values })
+        });
+        let mut queries = Vec::new();
+        for (title, shown) in pairs(&case["panels"]) {
+            let panel = panels.iter().find(|panel| panel["title"] == *title).context(title)?;
+            let query = panel["targets"][0]["expr"].as_str().context("no query")?;
+            let query = query.replace("$namespace", "db").replace("$scope", "pg");
+            let samples = pairs(&shown).into_iter();
+            let samples =
+                samples.map(|(labels, value)| json!({ "labels": labels, "value": value }));
+            queries.push(json!({
+                "expr": format!("round({})", query.replace("$__range", "1h")),
+                "eval_time": "10m",
+                "exp_samples": Vec::from_iter(samples),
+            }));
+        }
+        let series = Vec::from_iter(series);
+        tests.push(json!({ "name": case["name"], "interval": "1m", "input_series": series, "promql_expr_test": queries }));
+    }
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, json!({ "tests": tests }).to_string())?;
+    printed(Command::new("promtool").args(["test", "rules"]).arg(file.path())).map(drop)
 }
 
 /// A rule for a metric that does not exist could never fire.
@@ -174,7 +211,10 @@ async fn paging_alerts_fire_and_resolve_and_each_panel_has_data() -> Result<()> 
         prometheus
             .has_data(
                 &query
+                    .replace("$namespace", "")
                     .replace("$scope", "test")
+                    .replace(":1m]", ":1s]")
+                    .replace(":15s]", ":1s]")
                     .replace("$__range", "1h")
                     .replace("$__rate_interval", "10s"),
             )
