@@ -34,8 +34,8 @@ image: release ## build the container image howdah:PG; PG (17), PG_OLD, BASE (de
 images: release
 	mkdir -p target/images
 	set -eo pipefail; for major in $(or $(PG),$$(tools/versions)); do \
-	  PG=$$major IMAGE=howdah:$$major tools/image target/release/howdah; \
-	  docker save howdah:$$major | gzip >target/images/howdah-$$major-$$(uname -m).tar.gz; \
+	  exact=$$(PG=$$major IMAGE=howdah:$$major tools/image target/release/howdah | tail -n 1); \
+	  docker save howdah:$$major $$exact | gzip >target/images/howdah-$$major-$$(uname -m).tar.gz; \
 	done
 	cd target/images && sha256sum *.tar.gz >SHA256SUMS
 

@@ -44,7 +44,8 @@ witness:
   tolerations: []
   nodeAffinity: {}
 
-# Each volume can also have `labels`, which cannot be changed later.
+# A larger size enlarges the volumes. Each volume can also have `labels`, which cannot be changed later, and `initialSize`; see
+# "Larger volumes" in docs/kubernetes.md.
 storage: { size: 10Gi, storageClass: "" }
 # A second volume for the WAL. This cannot be changed later.
 walStorage: { enabled: false, size: 4Gi, storageClass: "" }
@@ -72,6 +73,8 @@ superuser:
   # With false, `postgres` can log in only within the pod of a server.
   remoteLogin: true
 raft: { existingSecret: "" } # NAME-raft; the members derive their certificates from it
+# A Secret with `tls.crt` and `tls.key`, such as cert-manager creates. PostgreSQL and PgBouncer show this certificate to clients.
+tls: { existingSecret: "" }
 
 # Further roles and databases, as for `howdah apply`. A role that can log in gets the Secret NAME-role-ROLE.
 #   roles:
@@ -81,7 +84,10 @@ raft: { existingSecret: "" } # NAME-raft; the members derive their certificates 
 roles: {}
 databases: {}
 
-# With `supervised`, an upgrade restarts no member; you delete the pods, or run `howdah restart --pending --rolling`.
+# Who replaces the pods in an update:
+#   standbysFirst  the leader, with one switchover; use this unless a script needs `kubectl rollout status`
+#   unsupervised   Kubernetes, from the last pod to the first
+#   supervised     nobody; you delete the pods, or run `howdah restart --pending --rolling`
 primaryUpdateStrategy: unsupervised
 # Stops all members, and keeps their volumes.
 hibernate: false
@@ -161,6 +167,8 @@ spread:
   # With true, a member waits for a node of its own instead of sharing one. Set it in production: otherwise, a drain can
   # leave the majority on one node.
   onePerNode: false
+  # With true, members share a node only if three nodes are available. With null, a release keeps the rule that it has.
+  requireNodes: null
   # Members share a zone only if three zones are available.
   requireZones: false
 podDisruptionBudget: { enabled: true }

@@ -26,6 +26,9 @@ fn keep_in_force(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
     if config.finds_zone() {
         tasks.spawn("zone of the pod", node.clone(), kubernetes::pod::find_zone);
     }
+    if config.labels_pods {
+        tasks.spawn("placement of the pod", node.clone(), kubernetes::placement::run);
+    }
     if config.labels_pods && !config.is_witness {
         tasks.spawn("labels of the pods", node.clone(), kubernetes::labels::run);
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_api::metrics::Metrics;
+use howdah_apply_file::kubernetes;
 use howdah_backup::worker::LocalBackups;
 use howdah_config::Config;
 use howdah_consensus::{Node, OpenError, Options};
@@ -221,7 +222,7 @@ impl Agent {
             last_commit: Default::default(),
             upgrade_step_ended: Default::default(),
         });
-        let client_access = ClientAccess::open(&node.config).await.map_err(other)?;
+        let mut client_access = ClientAccess::open(&node.config).await.map_err(other)?;
         start_node(&node, &context.metrics, Some(context.postgres.clone())).await?;
         let (inbox_sender, inbox) = mpsc::unbounded_channel();
         start_tasks(&context, inbox_sender.clone())?;
@@ -237,6 +238,9 @@ impl Agent {
         if end == End::Orderly {
             // First, because a container can be killed while sessions remain.
             context.node.log.transfer_leadership().await;
+            while kubernetes::labels::is_still_in_service(&context.node).await {
+                context.postgres.server.extend_shutdown().await;
+            }
             tokio::time::sleep(context.node.config.proxy.stop_delay).await;
             client_access.drain(context.node.config.proxy.drain_timeout).await;
             callbacks.finish().await;

@@ -5,6 +5,7 @@
 
 pub mod kubernetes;
 mod plan;
+mod pods;
 mod source;
 mod steps;
 
@@ -41,6 +42,8 @@ struct Memory {
     source: Option<Source>,
     /// For each stage: when it is due again, and its last result.
     results: [Option<(Instant, Outcome)>; Stage::ORDER.len()],
+    /// The same for the sizes of the volumes.
+    volumes: Option<(Instant, Outcome)>,
     /// The same for a major upgrade that was refused.
     refused_upgrade: Option<(Instant, Obstacle)>,
     /// When this version has replaced the previous one; zero if the member has seen no other one.
@@ -134,7 +137,8 @@ impl Memory {
             }
             return Err(Obstacle::Passing);
         }
-        Box::pin(self.run_stages(&steps, &desired)).await?;
+        let volumes = self.enlarge_if_due(&steps).await;
+        worst(vec![Box::pin(self.run_stages(&steps, &desired)).await, volumes])?;
         match release.as_ref().filter(|release| !is_left_to_operator(release)) {
             Some(release) => Box::pin(self.upgrade(&steps, &release.postgres)).await,
             None => Ok(()),
@@ -202,6 +206,18 @@ impl Memory {
                 .min(LONGEST_PAUSE),
         };
         self.results[nth] = Some((Instant::now() + pause, result.clone()));
+        result
+    }
+
+    async fn enlarge_if_due(&mut self, steps: &Steps<'_>) -> Outcome {
+        if let Some((_, result)) = self.volumes.clone().filter(|(due, _)| Instant::now() < *due) {
+            return result;
+        }
+        let result = steps.volumes().await;
+        // A new member gets a volume of the initial size, which its copy of the data may not fit.
+        let is_settled = steps.node.report().all_members().all(|member| member.is_ready);
+        let pause = if result.is_ok() && is_settled { FULL_INTERVAL } else { INTERVAL * 2 };
+        self.volumes = Some((Instant::now() + pause, result.clone()));
         result
     }
 

@@ -46,7 +46,7 @@ impl Steps<'_> {
         Caller::member(&self.node.me, AuthMethod::File)
     }
 
-    async fn announce(&self, text: &str, warnings: &[String]) {
+    pub async fn announce(&self, text: &str, warnings: &[String]) {
         let text = [&[text.to_owned()], warnings].concat().join("; ");
         tracing::info!("applied the file: {}", howdah_core::text::plain(&text));
         if let Some(object) = &self.source.object {
@@ -176,37 +176,6 @@ impl Steps<'_> {
             self.announce(&format!("removed {name}"), &[]).await;
         }
         Ok(())
-    }
-
-    /// Waits until Kubernetes has replaced the pods of the servers. It would replace that of the witness at the same time,
-    /// which would cost the majority, so that pod is deleted here: last, or at once if it is down.
-    pub async fn pods(&self, release: &Release) -> Result<(), Obstacle> {
-        let report = self.node.report();
-        let servers = release
-            .awaited(&report, &release.servers, true)
-            .map_or(Ok(()), |_| Err(Obstacle::Passing));
-        let Some(name) = release.witness.as_ref().filter(|_| self.source.object.is_some()) else {
-            return servers;
-        };
-        let ready = report.any_member(name).filter(|witness| witness.is_ready);
-        if ready.is_some_and(|witness| servers.is_err() || release.is_current(witness)) {
-            return servers;
-        }
-        let is_due = |pod: Value| {
-            // A new agent has no status of the witness yet, but Kubernetes has one.
-            let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
-            let is_up = conditions
-                .any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
-            pod["metadata"]["annotations"]["howdah/revision"] != **release.revision_of(name)
-                && pod["metadata"]["deletionTimestamp"].is_null()
-                && (servers.is_ok() || !is_up)
-        };
-        let path = format!("pods/{name}");
-        let failed = |why| Obstacle::Failed(format!("cannot replace the pod {name}: {why}"));
-        if kubernetes::get(&path).await.map_err(failed)?.is_some_and(is_due) {
-            kubernetes::delete(&path).await.map_err(failed)?;
-        }
-        Err(Obstacle::Passing)
     }
 
     pub async fn upgrade(&self, wanted: &WantedVersion, to: u32) -> Result<(), Obstacle> {

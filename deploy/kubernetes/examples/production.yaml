@@ -1,8 +1,9 @@
 # Replaces a cluster of CloudNativePG for several services: strict synchronous replication, TLS only, encrypted daily
 # backups, network policies and a service mesh.
 #   helm install postgres-cluster deploy/kubernetes -n link-services -f deploy/kubernetes/examples/production.yaml
+image: howdah:17 # build it with `make image`, and name your registry here
 instances: 3
-primaryUpdateStrategy: unsupervised
+primaryUpdateStrategy: standbysFirst
 storage: { storageClass: fast-ssd, size: 100Gi }
 resources:
   requests: { memory: 2Gi }
@@ -64,7 +65,5 @@ networkPolicy: { enabled: true }
 # The members encrypt and authenticate their own connections, and must see each other's addresses.
 podAnnotations:
   linkerd.io/inject: enabled
-  config.alpha.linkerd.io/proxy-enable-native-sidecar: "true"
-  config.linkerd.io/opaque-ports: "5000,5001,5002,6432,6433"
   config.linkerd.io/skip-inbound-ports: "5432,7432,8432"
   config.linkerd.io/skip-outbound-ports: "443,5432,7432,8432"

@@ -1,8 +1,10 @@
 # Replaces a small cluster of CloudNativePG: PostgreSQL 16 on Longhorn, with PgBouncer and backups to S3.
 #   helm install postgres-cluster deploy/kubernetes -n database -f deploy/kubernetes/examples/small.yaml
 # For a database with one replica, add: --set instances=2,witness.enabled=true
-image: howdah:16
+image: howdah:16 # build it with `make image PG=16`, and name your registry here
 instances: 3
+primaryUpdateStrategy: standbysFirst
+spread: { onePerNode: true }
 storage: { storageClass: longhorn, size: 20Gi }
 
 settings:

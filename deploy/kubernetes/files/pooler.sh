@@ -1,9 +1,8 @@
 #!/bin/bash
-# pooler.sh rw|ro        runs PgBouncer with the certificate of the member in this pod, and starts it again if it ends
+# pooler.sh rw|ro        runs PgBouncer with the certificate of PostgreSQL in this pod, and starts it again if it ends
 # pooler.sh check FILE   fails if PgBouncer refuses the user's parameters in this file
 set -u
 umask 077
-certificate=/var/lib/postgresql/data.tls/tls.crt
 password=/run/secrets/howdah/pooler
 marker='/^; pooler.parameters/'
 
@@ -27,6 +26,9 @@ configured=/etc/howdah/pooler-$1.ini
 worked=/mnt/pooler-$1.parameters
 own=/run/postgresql/pooler-$1
 socket=/run/postgresql/.s.PGSQL.$(sed -n 's/^listen_port = //p' "$configured" | tail -n 1)
+# A wrong path in the user's parameters must not keep PgBouncer from starting.
+certificate=$(sed -n 's/^client_tls_cert_file = //p' "$configured" | head -n 1)
+key=$(sed -n 's/^client_tls_key_file = //p' "$configured" | head -n 1)
 
 write_users() {
   printf '"howdah_pooler" "%s"\n' "$(tr -d '\r\n' <$password | sed 's/"/""/g')" >"$own.users"
@@ -45,12 +47,12 @@ start() {
 # The member shows this text as its problem.
 report() { echo "$1" | tee "$own.problem" >&2; }
 
-# The member renews its certificate, and the kubelet updates the password.
+# The member renews its certificate, and the kubelet updates the files of Secrets.
 follow_files() {
   local loaded present
-  loaded=$(cksum $certificate $password)
+  loaded=$(cksum "$certificate" "$key" $password)
   while sleep 1 && kill -0 $pooler 2>/dev/null; do
-    present=$(cksum $certificate $password) || continue
+    present=$(cksum "$certificate" "$key" $password) || continue
     [ "$present" = "$loaded" ] || { write_users && kill -HUP $pooler; }
     loaded=$present
     [ -n "$has_fallen_back" ] || ((SECONDS < 30)) || rm -f "$own.problem"
@@ -59,7 +61,7 @@ follow_files() {
 
 # SIGTERM arrives after the member has stopped. PgBouncer would then wait for its clients, which it cannot serve.
 trap exit TERM
-until [ -s $certificate ] && [ -s "${certificate%.crt}.key" ]; do sleep 0.2; done
+until [ -s "$certificate" ] && [ -s "$key" ]; do sleep 0.2; done
 parameters=$(sed "1,${marker}d" "$configured")
 while :; do
   has_fallen_back='' SECONDS=0

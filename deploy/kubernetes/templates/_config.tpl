@@ -10,7 +10,7 @@ tags: { site: {{ include "howdah.site" . | quote }} }
 {{- end }}
 label_pods: {{ .Values.rbac.create }}
 raft: { password_file: /run/secrets/howdah/raft }
-# The ports stay open until the Services have left a pod that stops.
+# A pod that stops keeps its ports open for this long after it has lost its label.
 proxy: { read_write: "*:5000", read_only: "*:5001", any: "*:5002", stop_delay: 4s }
 postgresql:
   authentication:
@@ -18,9 +18,16 @@ postgresql:
     {{- with (.Values.standbyOf).user }}
     replication: { username: {{ quote . }}, password_file: /run/secrets/howdah/standbyOf }
     {{- end }}
+  {{- $parameters := dict }}
   {{- /* On a node with huge pages, PostgreSQL would take them, and be killed because its pod has none. */}}
   {{- if not (or (contains "hugepages-" (toJson .Values.resources)) (hasKey (.Values.settings.postgresql.parameters | default dict) "huge_pages")) }}
-  parameters: { huge_pages: "off" }
+    {{- $_ := set $parameters "huge_pages" "off" }}
+  {{- end }}
+  {{- if (.Values.tls).existingSecret }}
+    {{- $_ := merge $parameters (dict "ssl_cert_file" "/run/secrets/howdah/tls.crt" "ssl_key_file" "/run/secrets/howdah/tls.key") }}
+  {{- end }}
+  {{- with $parameters }}
+  parameters: {{ toJson . }}
   {{- end }}
 tls:
   extra_hosts:
@@ -94,6 +101,8 @@ s3_credentials:
     {{- $_ := set $settings "standby_cluster" (merge (dig "standby_cluster" dict $settings) $source) }}
   {{- end }}
 {{- end }}
+{{- /* A single server has no standby for which commits could wait, and should not report that as a problem. */}}
+{{- if and (eq (int .Values.instances) 1) (empty (.Values.site).peers) }}{{ $_ := set $settings "synchronous_mode" "off" }}{{ end }}
 {{- /* A CPU limit can stop the guard together with the sessions, for longer than the default permits. */}}
 {{- $isSynchronous := not (has $settings.synchronous_mode (list "off" false nil)) }}
 {{- $hasOwnTimes := or (hasKey $settings "failover_after") $settings.ttl $settings.failover_delay .Values.config.profile }}
@@ -166,6 +175,18 @@ s3_credentials:
   {{- end }}
   {{- if .generated }}{{ $_ := set $generated .name (empty .user | ternary nil (merge (pick . "user") $login)) }}{{ end }}
 {{- end }}
+{{- $volumes := list }}
+{{- range $suffix, $ofSet := .Values.rbac.create | ternary (include "howdah.volumes" . | fromYaml) dict }}
+  {{- $set := print (include "howdah.name" $) $suffix }}
+  {{- range $name, $it := $ofSet }}
+    {{- $claims := list }}
+    {{- range until (empty $suffix | ternary (int $.Values.instances) 1) }}
+      {{- $claims = append $claims (printf "%s-%s-%d" $name $set (add1 .)) }}
+    {{- end }}
+    {{- $volumes = append $volumes (dict "stateful_set" $set "name" $name "claims" $claims "size" $it.size
+      "initial_size" (include "howdah.initialSize" (list $ $set $name $it))) }}
+  {{- end }}
+{{- end }}
 {{- toPrettyJson (dict
   "scope" (include "howdah.name" .)
   "joins" ((.Values.site).joins | default nil)
@@ -175,6 +196,9 @@ s3_credentials:
   "revision" (include "howdah.revision" (list . "server"))
   "witness_revision" (include "howdah.revision" (list . "witness"))
   "supervised" (eq .Values.primaryUpdateStrategy "supervised")
+  "may_replace_pods" .Values.rbac.create
+  "standbys_first" (eq .Values.primaryUpdateStrategy "standbysFirst")
+  "volumes" $volumes
   "hibernates" .Values.hibernate
   "postgres" (.Values.postgres | default dict)
   "secrets" $generated
@@ -191,6 +215,11 @@ s3_credentials:
 
 {{- define "howdah.poolerFiles" -}}
 {{- $services := include "howdah.services" . | fromYaml }}
+{{- $parameters := merge (dig "postgresql" "parameters" dict (include "howdah.memberConfig" . | fromJson)) (.Values.settings.postgresql.parameters | default dict) }}
+{{- $files := dict "ssl_cert_file" "/var/lib/postgresql/data.tls/tls.crt" "ssl_key_file" "/var/lib/postgresql/data.tls/tls.key" }}
+{{- range $name, $_ := $files }}
+  {{- with get $parameters $name }}{{ $_ := set $files $name (isAbs . | ternary . (print "/var/lib/postgresql/data/" .)) }}{{ end }}
+{{- end }}
 {{- range $services }}
 {{- if .pools }}
 pooler-{{ .pools }}.ini: |
@@ -206,10 +235,15 @@ pooler-{{ .pools }}.ini: |
   auth_user = howdah_pooler
   auth_dbname = postgres
   client_tls_sslmode = {{ if regexMatch "(?m)^\\s*host(nossl)?\\s" (join "\n" $.Values.settings.postgresql.pg_hba) }}prefer{{ else }}require{{ end }}
-  client_tls_cert_file = /var/lib/postgresql/data.tls/tls.crt
-  client_tls_key_file = /var/lib/postgresql/data.tls/tls.key
+  client_tls_cert_file = {{ $files.ssl_cert_file }}
+  client_tls_key_file = {{ $files.ssl_key_file }}
+  {{- if $parameters.ssl_cert_file }}
+  ; The CA of this certificate is unknown here. The members do not verify it either.
+  server_tls_sslmode = require
+  {{- else }}
   server_tls_sslmode = verify-ca
   server_tls_ca_file = /var/lib/postgresql/data.tls/ca.crt
+  {{- end }}
   ; While there is no primary, the proxy holds a connection for up to 30 s.
   server_connect_timeout = 35
   server_login_retry = 1

@@ -53,6 +53,10 @@ labels: {{- include "howdah.selector" $ | nindent 2 }}
 {{- toJson $names }}
 {{- end }}
 
+{{- define "howdah.statefulSets" -}}
+{{ list (include "howdah.name" .) (print (include "howdah.name" .) "-witness") | toJson }}
+{{- end }}
+
 {{- define "howdah.domain" -}}
 {{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -100,6 +104,11 @@ The leader reads those with a `role` from the API, so that a new role needs no n
 {{- with ($v.standbyOf).existingSecret }}
   {{- $_ := set $all "standbyOf" (dict "value" "standbyOf.existingSecret" "name" . "key" "password") }}
 {{- end }}
+{{- with ($v.tls).existingSecret }}
+  {{- range $key := list "tls.crt" "tls.key" }}
+    {{- $_ := set $all $key (dict "value" "tls.existingSecret" "name" $v.tls.existingSecret "key" $key) }}
+  {{- end }}
+{{- end }}
 {{- if $v.backup.destinationPath }}
   {{- range $prefix, $store := dict "" $v.backup "second." ($v.backup.second | default dict) }}
     {{- $s3 := $store.s3Credentials | default dict }}
@@ -123,4 +132,20 @@ The leader reads those with a `role` from the API, so that a new role needs no n
 "-witness":
   data: {{ merge (dict "value" "witness.storage") .Values.witness.storage | toJson }}
 {{- end }}
+{{- end }}
+
+{{/*
+The size in the template of a claim. Kubernetes cannot change it, so the leader enlarges the claims instead. Arguments: the
+root, the name of the StatefulSet, that of the volume, and its values.
+*/}}
+{{- define "howdah.initialSize" -}}
+{{- $size := (last .).initialSize | default (last .).size }}
+{{- $volume := index . 2 }}
+{{- range dig "spec" "volumeClaimTemplates" list (lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (index . 1)) }}
+  {{- $installed := .spec.resources.requests.storage }}
+  {{- if and (eq .metadata.name $volume) (ne (include "howdah.bytes" $installed) (include "howdah.bytes" $size)) }}
+    {{- $size = $installed }}
+  {{- end }}
+{{- end }}
+{{- $size }}
 {{- end }}

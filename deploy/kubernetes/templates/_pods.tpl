@@ -54,6 +54,43 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
 {{- end }}
 {{- end }}
 
+{{/*
+The rules that spread the members. With minDomains, a member waits instead of joining another one while fewer than three nodes
+or zones are available. A strict rule ignores the pods that share their place with a member that cannot leave its volume.
+*/}}
+{{- define "howdah.spread" -}}
+{{- $installed := dict }}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "howdah.name" .) }}
+{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list $set }}
+  {{- if and (hasSuffix "hostname" .topologyKey) (eq .whenUnsatisfiable "DoNotSchedule") }}{{ $installed = . }}{{ end }}
+{{- end }}
+{{- $spread := .Values.spread }}
+{{- $needsNodes := kindIs "bool" $spread.requireNodes | ternary $spread.requireNodes (hasKey $installed "minDomains") }}
+{{- /* Without access to the API, no member could set that label. */}}
+{{- $isStrict := or $needsNodes .Values.rbac.create (and $installed (not (kindIs "bool" $spread.requireNodes))) }}
+{{- range list
+  (dict "key" "kubernetes.io/hostname" "label" "howdah/shares-node" "isStrict" $isStrict "needsThree" $needsNodes)
+  (dict "key" "topology.kubernetes.io/zone" "label" "howdah/shares-zone" "isStrict" $spread.requireZones "needsThree" $spread.requireZones) }}
+  {{- $selector := include "howdah.memberSelector" $ | fromYaml }}
+  {{- $rule := dict "topologyKey" .key "maxSkew" 1 "whenUnsatisfiable" "ScheduleAnyway" "nodeTaintsPolicy" "Honor" "labelSelector" $selector }}
+  {{- if .isStrict }}
+    {{- $_ := set $rule "whenUnsatisfiable" "DoNotSchedule" }}
+    {{- $_ := set $selector "matchExpressions" (append $selector.matchExpressions (dict "key" .label "operator" "DoesNotExist")) }}
+  {{- end }}
+  {{- if .needsThree }}{{ $_ := set $rule "minDomains" 3 }}{{ end }}
+- {{ toJson $rule }}
+{{- end }}
+{{- end }}
+
+{{/* A service mesh must outlast the member, which hands over when it stops, and must not wait to recognize a protocol. */}}
+{{- define "howdah.meshAnnotations" -}}
+sidecar.istio.io/nativeSidecar: "true"
+config.linkerd.io/proxy-enable-native-sidecar: "true"
+config.beta.linkerd.io/proxy-enable-native-sidecar: "true"
+config.alpha.linkerd.io/proxy-enable-native-sidecar: "true"
+config.linkerd.io/opaque-ports: "5000,5001,5002,5432,6432,6433,7432,8432"
+{{- end }}
+
 {{/* Arguments: the root, `server` or `witness`, and the revision. */}}
 {{- define "howdah.memberPod" -}}
 {{- $component := index . 1 }}
@@ -71,24 +108,15 @@ securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true
 {{- range $name, $text := $files }}{{ $_ := set $annotations (print "howdah/" $name) $text }}{{ end -}}
 metadata:
   labels: {{ merge (include "howdah.selector" $ | fromYaml) (dict "app.kubernetes.io/component" $component) $v.podLabels | toJson }}
-  annotations: {{ merge $annotations $v.podAnnotations | toJson }}
+  annotations: {{ merge $annotations $v.podAnnotations (include "howdah.meshAnnotations" $ | fromYaml) | toJson }}
 spec:
   {{- include "howdah.pod" (list $ $placement) | nindent 2 }}
   automountServiceAccountToken: {{ $v.rbac.create }}
   serviceAccountName: {{ include "howdah.name" $ | quote }}
   terminationGracePeriodSeconds: {{ int $v.terminationGracePeriodSeconds }}
   topologySpreadConstraints:
-    {{- /* With minDomains, a member waits instead of joining another one while fewer than three zones are available. */}}
-    {{- $waits := dict "kubernetes.io/hostname" false "topology.kubernetes.io/zone" $v.spread.requireZones }}
-    {{- range $key, $isRequired := $waits }}
-    - topologyKey: {{ $key }}
-      maxSkew: 1
-      whenUnsatisfiable: {{ if or $isRequired (hasSuffix "hostname" $key) }}DoNotSchedule{{ else }}ScheduleAnyway{{ end }}
-      {{- if $isRequired }}
-      minDomains: 3
-      {{- end }}
-      nodeTaintsPolicy: Honor
-      labelSelector: {{- include "howdah.memberSelector" $ | nindent 8 }}
+    {{- range include "howdah.spread" $ | fromYamlArray }}
+    - {{ toJson . }}
     {{- end }}
   affinity:
     nodeAffinity: {{ toJson $placement.nodeAffinity }}

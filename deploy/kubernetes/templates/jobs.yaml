@@ -14,8 +14,9 @@ annotations:
 {{- end }}
 
 {{- define "howdah.jobScript" -}}
-case $(howdah --version) in *" 0."[123].*)
-  echo "this chart needs an image with Howdah {{ .Chart.AppVersion }} or later; set the value image" >&2; exit 1
+{{- $isStandbysFirst := eq .Values.primaryUpdateStrategy "standbysFirst" -}}
+case $(howdah --version) in *" 0."[{{ $isStandbysFirst | ternary "1-5" "1-3" }}].*)
+  echo "{{ $isStandbysFirst | ternary "standbysFirst" "this chart" }} needs an image with Howdah {{ $isStandbysFirst | ternary "0.6.0" "0.4.0" }} or later; set the value image" >&2; exit 1
 esac
 [ "$0" != prepare ] || [ ! -e /values/new/pooler.sh ] || bash /values/new/pooler.sh check /values/new/pooler-rw.ini || exit
 exec howdah chart "$0" /values/new /values/installed
@@ -54,6 +55,8 @@ rules:
     resourceNames: {{ append (keys $release.secrets | sortAlpha) $release.ca_secret | toJson }}
   - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ quote $release.raft_secret }}] }
   - { apiGroups: [""], resources: [pods], verbs: [get], resourceNames: {{ include "howdah.possiblePods" . }} }
+  # For larger volumes. The pods remain.
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get, delete], resourceNames: {{ include "howdah.statefulSets" . }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -106,4 +109,35 @@ spec:
         - { name: new, configMap: { name: {{ include "howdah.name" $ }}-jobs } }
         - { name: installed, configMap: { name: {{ include "howdah.name" $ | quote }}, optional: true } }
         {{- include "howdah.podVolumes" (list $ true) | nindent 8 }}
+{{- end }}
+{{- if and (eq .Values.primaryUpdateStrategy "standbysFirst") (not .Values.hibernate) }}
+---
+# It ends when all pods are up to date, so that tools can wait for that. It is no hook, so a rollback has it, too.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "howdah.metadata" (list $ (printf "-update-%s" (toJson (list $.Values $.Chart.Version $.Release.Revision) | sha256sum | trunc 6))) | nindent 2 }}
+spec:
+  template:
+    metadata:
+      labels:
+        {{- include "howdah.selector" $ | nindent 8 }}
+        app.kubernetes.io/component: job
+        {{- with $.Values.jobs.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
+      annotations: {{ toJson $.Values.jobs.podAnnotations }}
+    spec:
+      {{- include "howdah.pod" (list $ $.Values) | nindent 6 }}
+      serviceAccountName: {{ include "howdah.name" $ | quote }}
+      affinity: { nodeAffinity: {{ toJson $.Values.nodeAffinity }} }
+      restartPolicy: OnFailure
+      terminationGracePeriodSeconds: 1
+      containers:
+        - name: update
+          {{- include "howdah.container" $ | nindent 10 }}
+          args: [bash, -c, {{ include "howdah.jobScript" $ | toJson }}, update]
+          resources: {{ toJson $.Values.jobs.resources }}
+          volumeMounts: [{ name: new, mountPath: /values/new }, { name: tmp, mountPath: /tmp }]
+      volumes:
+        - { name: new, configMap: { name: {{ include "howdah.name" $ | quote }} } }
+        - { name: tmp, emptyDir: { medium: Memory } }
 {{- end }}

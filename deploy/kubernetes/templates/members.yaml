@@ -17,8 +17,8 @@ spec:
   # A new cluster waits for all its members, and a stopped one for a majority.
   podManagementPolicy: Parallel
   updateStrategy:
-    {{- if or $suffix (eq $.Values.primaryUpdateStrategy "supervised") }}
-    # The leader replaces the witness after the servers.
+    {{- if or $suffix (ne $.Values.primaryUpdateStrategy "unsupervised") }}
+    # The leader or the operator replaces these pods.
     type: OnDelete
     {{- else }}
     type: RollingUpdate
@@ -35,7 +35,7 @@ spec:
     - metadata: { name: {{ $name }}{{ with $it.labels }}, labels: {{ toJson . }}{{ end }} }
       spec:
         accessModes: [ReadWriteOnce]
-        resources: { requests: { storage: {{ $it.size }} } }
+        resources: { requests: { storage: {{ include "howdah.initialSize" (list $ (print (include "howdah.name" $) $suffix) $name $it) }} } }
         {{- with $it.storageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
@@ -66,11 +66,15 @@ metadata: {{- include "howdah.metadata" (list $ "") | nindent 2 }}
 {{- range $release.passwords }}{{ $read = append $read .secret }}{{ end }}
 {{- $written := list }}
 {{- range $read }}{{ if get $release.secrets . }}{{ $written = append $written . }}{{ end }}{{ end }}
+{{- $claims := list }}
+{{- range $release.volumes }}{{ $claims = concat $claims .claims }}{{ end }}
 rules:
   - { apiGroups: [""], resources: [pods], verbs: [get, patch], resourceNames: {{ include "howdah.possiblePods" . }} }
-  {{- with $release.witness }}
-  - { apiGroups: [""], resources: [pods], verbs: [delete], resourceNames: [{{ . }}] }
+  {{- if not $release.supervised }}
+  - { apiGroups: [""], resources: [pods], verbs: [delete], resourceNames: {{ include "howdah.members" . }} }
   {{- end }}
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: {{ include "howdah.statefulSets" . }} }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, patch], resourceNames: {{ toJson $claims }} }
   - { apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [{{ quote $release.scope }}] }
   - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: {{ toJson $read }} }
   {{- with $written }}

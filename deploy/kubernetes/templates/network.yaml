@@ -17,7 +17,7 @@ spec:
   publishNotReadyAddresses: true
   selector: { statefulset.kubernetes.io/pod-name: {{ . }} }
   ports:
-    - { name: postgres, port: 5432 }
+    - { name: postgres, port: 5432, appProtocol: tcp }
     - { name: tls-control, port: 7432 }
     - { name: udp-beats, port: 7432, protocol: UDP }
     - { name: rest, port: 8008 }
@@ -49,7 +49,7 @@ spec:
     {{- if $.Values.rbac.create }}
     {{- toYaml $it.labels | nindent 4 }}
     {{- end }}
-  ports: [{ name: postgres, port: 5432, targetPort: {{ $it.port }} }]
+  ports: [{ name: postgres, port: 5432, appProtocol: tcp, targetPort: {{ $it.port }} }]
 {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---

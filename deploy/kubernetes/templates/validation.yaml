@@ -14,6 +14,9 @@
 {{- if and (eq (int $v.instances) 2) (not $v.witness.enabled) }}
   {{- fail "two instances cannot fail over without a witness; set witness.enabled=true, or instances=3" }}
 {{- end }}
+{{- if and (eq $v.primaryUpdateStrategy "standbysFirst") (not $v.rbac.create) }}
+  {{- fail "without rbac.create, the members cannot replace pods; set primaryUpdateStrategy to unsupervised or supervised" }}
+{{- end }}
 {{- if and (eq (int $v.instances) 1) $v.witness.enabled }}
   {{- fail "a witness is of no use to one instance; set witness.enabled=false, or instances=2" }}
 {{- end }}
@@ -96,6 +99,7 @@
   {{- end }}
 {{- end }}
 
+{{- $installedVolumes := (dig "data" "release.json" "{}" (lookup "v1" "ConfigMap" $namespace $name) | fromJson).volumes }}
 {{- range $suffix, $volumes := include "howdah.volumes" . | fromYaml }}
   {{- $set := print $name $suffix }}
   {{- $templates := dict }}
@@ -109,12 +113,27 @@
   {{- end }}
   {{- range $volume, $it := $volumes }}
     {{- $template := get $templates $volume }}
-    {{- with $template | default (lookup "v1" "PersistentVolumeClaim" $namespace (printf "%s-%s-1" $volume $set)) }}
-      {{- $size := .spec.resources.requests.storage }}
-      {{- $growth := sub (include "howdah.bytes" $it.size) (include "howdah.bytes" $size) }}
-      {{- if lt $growth 0 }}
-        {{- fail (printf "%s.size: a volume cannot shrink from %s to %s; keep the size, or create a new release from a backup" $it.value $size $it.size) }}
-      {{- else if and $template (or (gt $growth 0) (ne (.spec.storageClassName | default "") ($it.storageClass | default ""))) }}
+    {{- $claim := lookup "v1" "PersistentVolumeClaim" $namespace (printf "%s-%s-1" $volume $set) }}
+    {{- $bytes := include "howdah.bytes" $it.size | int64 }}
+    {{- if and $it.initialSize (lt $bytes (include "howdah.bytes" ($it.initialSize | default "0") | int64)) }}
+      {{- fail (printf "%s.size is less than initialSize; a volume cannot shrink" $it.value) }}
+    {{- end }}
+    {{- $sizes := list }}
+    {{- with $template | default $claim }}{{ $sizes = append $sizes .spec.resources.requests.storage }}{{ end }}
+    {{- /* A size that the storage class has refused can be taken back. */}}
+    {{- range $installedVolumes }}
+      {{- if and $claim (eq .stateful_set $set) (eq .name $volume) (eq (include "howdah.bytes" .size) (include "howdah.bytes" $claim.spec.resources.requests.storage)) }}
+        {{- $sizes = append $sizes .size }}
+      {{- end }}
+    {{- end }}
+    {{- range $sizes }}
+      {{- if lt $bytes (include "howdah.bytes" . | int64) }}
+        {{- fail (printf "%s.size: a volume cannot shrink from %s to %s; keep the size, or create a new release from a backup" $it.value . $it.size) }}
+      {{- end }}
+    {{- end }}
+    {{- with $template }}
+      {{- $grows := gt $bytes (include "howdah.bytes" .spec.resources.requests.storage | int64) }}
+      {{- if or (and $grows (not $v.rbac.create)) (ne (.spec.storageClassName | default "") ($it.storageClass | default "")) }}
         {{- fail (printf "%s: Kubernetes cannot change the volumes of the StatefulSet %s; follow \"Larger volumes\" in docs/kubernetes.md" $it.value $set) }}
       {{- end }}
     {{- end }}

@@ -85,6 +85,9 @@ pub(super) struct Admitted {
     pub brief: bool,
 }
 
+/// Istio's sidecar forwards the connections of other pods from this address.
+const ISTIO_SOURCE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 6));
+
 impl Authorization<'_> {
     pub fn admit(
         &self,
@@ -118,6 +121,8 @@ impl Authorization<'_> {
             return Ok(Admitted { caller, brief: false });
         }
         let is_read = !matches!(kind, RequestKind::Private | RequestKind::Command);
+        let local =
+            local && caller.from.is_some_and(|from| from.ip().to_canonical() != ISTIO_SOURCE);
         if is_read && (local || kind.needs_no_credentials(self.anonymous)) {
             let brief = !local && !self.anonymous.questions && kind == RequestKind::Health;
             return Ok(Admitted { brief, caller });

@@ -21,6 +21,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// A shorter failure, such as a restart of the API server, is no problem.
 const TOLERATED: Duration = Duration::from_secs(30);
 
+/// How often a member that stops looks at its labels.
+const STOP_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const PRIMARY: &str = "primary";
+
 #[derive(Debug, PartialEq, Eq)]
 struct Pod {
     name: MemberName,
@@ -40,11 +44,12 @@ fn wanted(view: &ClusterView<'_>) -> Vec<Pod> {
     let pod = |name: &MemberName| {
         let status = view.recent_status(name);
         let role = match status {
-            _ if name == view.me && leads => Some("primary"),
+            _ if name == view.me && leads => Some(PRIMARY),
             Some(_) if !view.state.is_leaving(name) => Some("replica"),
             _ => None,
         };
-        let takes_writes = if leads { name == view.me } else { role.is_some() };
+        let stays = role.is_some() && status.is_some_and(|status| !status.stopping);
+        let takes_writes = if leads { name == view.me } else { stays };
         Pod {
             name: name.clone(),
             role,
@@ -69,7 +74,12 @@ pub async fn run(node: Arc<NodeHandle>) {
         let (pods, mut result) = (node.with_view(wanted), Ok::<_, ApiError>(true));
         for pod in &pods {
             let is_done = label(&node, pod).await;
+            let leader_lacks_label = pod.role == Some(PRIMARY) && !matches!(is_done, Ok(true));
             result = result.and_then(|are_done| Ok(is_done? && are_done));
+            // The previous leader keeps its label meanwhile, and its proxy forwards to this one.
+            if leader_lacks_label {
+                break;
+            }
         }
         failing_since = result.is_err().then(|| failing_since.unwrap_or_else(Instant::now));
         let pause = match (&result, failing_since) {
@@ -92,7 +102,7 @@ pub async fn run(node: Arc<NodeHandle>) {
 /// Returns false if the pod was skipped. The cause can be gone at once, as when the Raft leader changes.
 async fn label(node: &NodeHandle, pod: &Pod) -> Result<bool, ApiError> {
     let path = format!("pods/{}", pod.name);
-    let Some(seen) = super::get(&path).await? else { return Ok(true) };
+    let Some(seen) = super::get_once(&path).await? else { return Ok(true) };
     // The selector of a Service cannot ask for either role, so there are further labels.
     let reachable = pod.role.map(|_| "true");
     let writes = pod.takes_writes.then_some("true");
@@ -107,7 +117,34 @@ async fn label(node: &NodeHandle, pod: &Pod) -> Result<bool, ApiError> {
     if !node.with_view(wanted).contains(pod) {
         return Ok(false);
     }
-    super::patch(&path, &seen, json!({ "metadata": { "labels": labels } })).await.map(|()| true)
+    super::patch_once(&path, &seen, json!({ "metadata": { "labels": labels } }))
+        .await
+        .map(|()| true)
+}
+
+/// Whether the proxy of a member that stops is still needed, because the Service for writes leads to it, and another member can
+/// serve these writes. It returns true only after a pause. Kubernetes ends the wait with the grace period of the pod.
+pub async fn is_still_in_service(node: &NodeHandle) -> bool {
+    let can_forward = |view: &ClusterView<'_>| {
+        let serves = |name: &MemberName| {
+            name != view.me && view.recent_status(name).is_some_and(|status| !status.stopping)
+        };
+        let mut own_release =
+            view.state.members.keys().filter(|name| is_of_own_release(view, name));
+        view.state.first_upstream().is_some_and(serves) && own_release.any(serves)
+    };
+    if !node.config.labels_pods || !node.with_view(can_forward) {
+        return false;
+    }
+    let has_label = match super::get_once(&format!("pods/{}", node.me)).await {
+        Ok(pod) => pod.is_some_and(|pod| pod["metadata"]["labels"]["howdah/writes"] == "true"),
+        // `helm uninstall` removes the rights together with the Service.
+        Err(why) => why.is_temporary(),
+    };
+    if has_label {
+        tokio::time::sleep(STOP_INTERVAL).await;
+    }
+    has_label
 }
 
 #[cfg(test)]

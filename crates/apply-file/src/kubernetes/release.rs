@@ -8,7 +8,9 @@ use howdah_core::report::ClusterReport;
 use howdah_core::status::MemberReport;
 use serde::Deserialize;
 
+use super::replacement::{Health, Pod};
 use super::secrets::Login;
+use super::volumes::Volume;
 
 pub const FILE: &str = "release.json";
 
@@ -29,6 +31,12 @@ pub struct Release {
     pub witness_revision: Option<String>,
     /// Neither Kubernetes nor Howdah restarts a member.
     pub supervised: bool,
+    /// The members may read the StatefulSets, and delete pods. Charts before version 0.6.0 do not permit that.
+    pub may_replace_pods: bool,
+    /// Kubernetes leaves the replacement of the pods to the members.
+    pub standbys_first: bool,
+    /// Empty if the members may not enlarge them.
+    pub volumes: Vec<Volume>,
     pub hibernates: bool,
     pub postgres: WantedVersion,
     /// The Secrets that get a generated password.
@@ -78,9 +86,14 @@ pub enum Refusal {
     Downgrade { wanted: u32, data: u32 },
     #[error(
         "{down} is not ready, and the update would stop {next}, too; repair {down} first, or set \
-         primaryUpdateStrategy=supervised and delete its pod"
+         primaryUpdateStrategy=standbysFirst"
     )]
     MemberDown { down: String, next: String },
+}
+
+struct Seen {
+    is_ready: bool,
+    is_current: bool,
 }
 
 impl Release {
@@ -136,15 +149,34 @@ impl Release {
             .find_map(|member| member.server_version)
             .map(|version| version / 10_000);
         self.check_versions(data, majors)?;
-        if self.supervised || self.hibernates || status.leader.is_none() {
+        if status.leader.is_none() {
             return Ok(());
         }
-        // A StatefulSet waits only for the pods that it has replaced already.
-        let mut in_order = self.members().rev().filter_map(|name| status.any_member(name));
-        let next = in_order.find(|member| member.is_ready && !self.is_current(member));
-        match next.zip(in_order.find(|member| !member.is_ready)) {
-            Some((next, down)) => {
-                Err(Refusal::MemberDown { down: down.name.0.clone(), next: next.name.0.clone() })
+        self.check_order(|name| {
+            let member = status.any_member(name)?;
+            Some(Seen { is_ready: member.is_ready, is_current: self.is_current(member) })
+        })
+    }
+
+    /// What Kubernetes alone can tell, if the members cannot be reached.
+    pub fn check_pods(&self, pods: &[Pod]) -> Result<(), Refusal> {
+        self.check_order(|name| {
+            let pod = pods.iter().find(|pod| pod.name == name)?;
+            let is_current = pod.revision() == Some(self.revision_of(name));
+            Some(Seen { is_ready: pod.health == Health::Ready, is_current })
+        })
+    }
+
+    /// A StatefulSet waits only for the pods that it has replaced already.
+    fn check_order(&self, seen: impl Fn(&str) -> Option<Seen>) -> Result<(), Refusal> {
+        if self.supervised || self.standbys_first || self.hibernates {
+            return Ok(());
+        }
+        let mut in_order = self.members().rev().filter_map(|name| Some((name, seen(name)?)));
+        let next = in_order.find(|(_, member)| member.is_ready && !member.is_current);
+        match next.zip(in_order.find(|(_, member)| !member.is_ready)) {
+            Some(((next, _), (down, _))) => {
+                Err(Refusal::MemberDown { down: down.clone(), next: next.clone() })
             }
             None => Ok(()),
         }

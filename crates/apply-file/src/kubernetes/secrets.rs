@@ -165,6 +165,17 @@ async fn running_member(release: &Release) -> Result<Option<String>, SecretError
 
 /// Creates the missing Secrets. Returns what it has done.
 pub async fn ensure(release: &Release) -> Result<Vec<String>, SecretError> {
+    // Each Secret can cause one conflict, if the answer to its change is lost.
+    for _ in 0..=release.secrets.len() {
+        match ensure_once(release).await {
+            Err(SecretError::Api(why)) if why.is_conflict() => {}
+            result => return result,
+        }
+    }
+    ensure_once(release).await
+}
+
+async fn ensure_once(release: &Release) -> Result<Vec<String>, SecretError> {
     let ca = Secret::get(&release.ca_secret).await?;
     let running = running_member(release).await?;
     ca.check_owner()?;

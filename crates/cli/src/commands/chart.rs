@@ -4,13 +4,14 @@
 
 mod finish;
 mod in_pod;
+mod update;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use howdah_apply_file::kubernetes::ApiError;
 use howdah_apply_file::kubernetes::release::{self, Release};
 use howdah_apply_file::kubernetes::secrets::{self, SecretError};
+use howdah_apply_file::kubernetes::{ApiError, replacement, volumes};
 use howdah_apply_file::{CHART_FILE, Source};
 use howdah_config::Config;
 use howdah_config::desired::Desired;
@@ -50,7 +51,10 @@ enum Step {
     /// For the chart of version 0.3.0: wait for the new pods, and apply settings, roles and databases
     #[value(hide = true)]
     Finish,
-    /// Keep a pod that the release no longer has until its member is removed
+    /// Wait for the new pods, and replace those that no member can
+    #[value(hide = true)]
+    Update,
+    /// Keep a pod running while the cluster needs its member
     #[value(hide = true)]
     Leave,
     /// Wait until the cluster is as the values describe it
@@ -94,7 +98,9 @@ pub(super) async fn run(global: &Global, args: &ChartArgs) -> Result<u8, Failure
         }
         Step::Prepare => {
             let job = Job::new(global, &args.dir, release).await?;
-            Box::pin(job.prepare(read(&args.installed)?)).await?
+            Box::pin(job.prepare(read(&args.installed)?)).await?;
+            let done = volumes::discard_smaller_templates(&job.release).await?;
+            done.iter().try_for_each(|line| report(line))?;
         }
         Step::Finish => {
             let job = Job::new(global, &args.dir, release).await?;
@@ -103,6 +109,7 @@ pub(super) async fn run(global: &Global, args: &ChartArgs) -> Result<u8, Failure
                 () = finish::until_superseded(args) => report("the release has been changed or uninstalled since")?,
             }
         }
+        Step::Update => update::run(&args.dir, &release).await?,
         Step::Leave => in_pod::leave(global, &args.dir, &release).await?,
         Step::Wait => in_pod::wait(global, &args.dir, &release).await?,
     }
@@ -159,8 +166,18 @@ impl Job {
             .filter_map(|name| std::env::var(name).ok()?.parse().ok())
             .collect();
         let checked = self.release.check(&installed, status.as_ref(), &majors);
-        checked.map_err(|why| Failure::Refused(format!("nothing was changed: {why}")))?;
-        let Some(status) = status else { return Ok(()) };
+        let refused = |why| Failure::Refused(format!("nothing was changed: {why}"));
+        checked.map_err(refused)?;
+        let Some(status) = status else {
+            // The cluster may also be running behind a service mesh or a network policy that keeps this Job out.
+            if self.config.labels_pods {
+                let pods = replacement::present(&installed).await?;
+                self.release.check_pods(&pods).map_err(refused)?;
+            }
+            return report(
+                "no majority of the members answers, so the leader checks the settings later",
+            );
+        };
         let mut desired = self.desired.clone();
         if status.not_writable.is_some() {
             desired.objects = Default::default();

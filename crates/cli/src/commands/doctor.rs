@@ -176,11 +176,15 @@ pub(super) fn local_problems(global: &Global) -> (Option<Config>, Vec<ProblemVie
     let default = default_path().filter(|_| global.endpoint.is_none());
     let Some(file) = global.config.as_deref().or(default) else { return (None, Vec::new()) };
     let (config, severity, local): (_, _, Vec<FindingView>) = match Config::load(file) {
-        Ok((config, warnings)) => (
-            Some(config),
-            Severity::Warning,
-            warnings.iter().map(FindingView::from_finding).collect(),
-        ),
+        Ok((config, warnings)) => {
+            // The file that the leader keeps in force says how many members there should be.
+            let is_moot = |finding: &&howdah_config::Finding| {
+                config.apply_file.is_some() && finding.what.contains("a cluster of its own")
+            };
+            let warnings = warnings.iter().filter(|finding| !is_moot(finding));
+            let views = warnings.map(FindingView::from_finding).collect();
+            (Some(config), Severity::Warning, views)
+        }
         Err(_) if crate::proxy_machine::on_this_machine(global).is_some() => {
             return (None, Vec::new());
         }

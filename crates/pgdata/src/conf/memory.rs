@@ -107,7 +107,8 @@ fn meminfo_kb(key: &str) -> Option<u64> {
         .find_map(|line| line.strip_prefix(key)?.split_whitespace().next()?.parse().ok())
 }
 
-/// The memory of this machine, or the lowest limit of this process's control groups.
+/// The memory of this machine, or the lowest limit of this process's control groups. It is unknown in a pod without a limit,
+/// which can rely only on its request.
 pub fn usable_mb() -> Option<u64> {
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let own =
@@ -116,7 +117,10 @@ pub fn usable_mb() -> Option<u64> {
         own.ancestors().map(|group| format!("/sys/fs/cgroup{}/memory.max", group.display()));
     let files = files.chain(["/sys/fs/cgroup/memory/memory.limit_in_bytes".to_owned()]);
     let limits = files.filter_map(|file| read_to_string(file).ok()?.trim().parse::<u64>().ok());
-    Some(limits.fold(meminfo_kb("MemTotal:")? << 10, u64::min) >> 20)
+    let total = meminfo_kb("MemTotal:")? << 10;
+    let usable = limits.fold(total, u64::min);
+    let is_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+    (usable < total || !is_pod).then_some(usable >> 20)
 }
 
 /// Those in use count, too, because the running server may have them.

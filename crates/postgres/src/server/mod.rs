@@ -144,8 +144,8 @@ impl Server {
         Ok(howdah_os::spawn_blocking(kill).await??)
     }
 
-    /// Keeps the guard from killing a server that is busy with its shutdown. A guard before version 0.5.0 refuses this.
-    pub(super) async fn extend_shutdown(&self) {
+    /// Keeps the guard from killing a member that is busy with its shutdown. A guard before version 0.5.0 refuses this.
+    pub async fn extend_shutdown(&self) {
         let _ = self.guard(Request::ExtendShutdown, GUARD_LIMIT).await;
     }
 

@@ -88,3 +88,17 @@ pub(super) async fn lost_node(it: &Release) -> Result<()> {
     it.observe("the leader's node and volume are lost", action).await?;
     it.run("upgrade --set spread.onePerNode=true").map(drop)
 }
+
+/// Calls from pods to the API get no answer for a while, so the Service cannot follow the leader, and a Job must wait.
+pub(super) async fn slow_api(it: &Release) -> Result<()> {
+    let block = r#"cluster on control nft 'add table ip slow; add chain ip slow c { type filter hook input priority 0; };
+        add rule ip slow c ip saddr 10.79.0.0/16 tcp dport 6443 drop'
+        (sleep 25; cluster on control nft delete table ip slow) &"#;
+    let line =
+        format!("pod=$(leader); {block}\n kubectl delete pod $pod; wait $!; ((SECONDS >= 25))");
+    it.planned("the leader's pod is deleted while no label can change", &line).await?;
+    let line =
+        format!("{block}\n upgrade --set settings.postgresql.parameters.work_mem=5MB; wait $!");
+    it.planned("an upgrade while the API is slow", &line).await?;
+    it.run("upgrade --set settings.postgresql.parameters.work_mem=null").map(drop)
+}

@@ -57,6 +57,42 @@ pub(super) async fn templates_alone(shell: &Shell) -> Result<()> {
     it.run("manifests | kubectl delete --ignore-not-found --cascade=foreground -f -").map(drop)
 }
 
+/// With Helm, with hooks but no `lookup` as in Argo CD, and with neither. `grow` stands in for a CSI driver.
+pub(super) async fn larger_volumes(shell: &Shell) -> Result<()> {
+    let mut shell = shell.clone();
+    shell.prelude += r#"
+    grow() {
+        for claim in pvc/data-big-{1,2,3}; do
+            kubectl wait $claim --for "jsonpath={.spec.resources.requests.storage}=$1" --timeout 60s
+            kubectl patch $claim --subresource status -p "{\"status\": {\"capacity\": {\"storage\": \"$1\"}}}"
+        done
+        applied
+    }
+    render() { helm template big "$CHART" -n db --kube-version 1.34.0 --set image=howdah-test:17,storage.storageClass=growing "$@"; }
+    "#;
+    Release::named(&shell, "").run("volumes growing 'node1, node2, node3' 10Gi")?;
+    let it = Release::install(&shell, "big", "--set storage.storageClass=growing")?;
+    let pods = it.run("sql rw 'CREATE TABLE t (id bigint)'; uids big-{1,2,3}")?;
+    let expansion = "kubectl patch storageclass growing -p";
+    it.run(&format!(r#"{expansion} '{{"allowVolumeExpansion": false}}'"#))?;
+    it.expect("! upgrade --set storage.size=20Gi", "cannot grow to 20Gi")?;
+    it.run(&format!(
+        r#"upgrade --set storage.size=10Gi; {expansion} '{{"allowVolumeExpansion": true}}'"#
+    ))?;
+    it.planned("larger volumes with Helm", "change --set storage.size=20Gi; grow 20Gi").await?;
+    it.expect("! change --set storage.size=15Gi", "cannot shrink from 20Gi")?;
+    let with_hooks = "render --set storage.size=30Gi -s templates/jobs.yaml | kubectl apply -f -
+        kubectl wait job -l app.kubernetes.io/instance=big --for condition=Complete --timeout 60s
+        render --set storage.size=30Gi --no-hooks | kubectl apply -f - 2>&1; grow 30Gi";
+    it.planned("larger volumes as with Argo CD", with_hooks).await?;
+    let without =
+        "render --set storage.size=40Gi,storage.initialSize=30Gi | kubectl apply -f -; grow 40Gi";
+    it.planned("larger volumes with kubectl apply", without).await?;
+    it.expect("uids big-{1,2,3}", &pods)?;
+    it.run("render -s templates/jobs.yaml | kubectl delete --ignore-not-found -f -")?;
+    it.uninstall()
+}
+
 async fn wrong_value_while_a_member_is_down(it: &Release) -> Result<()> {
     let (pod, node) = (it.run("standby")?, it.run("node_of $(standby)")?);
     let action = async |_: &_| {

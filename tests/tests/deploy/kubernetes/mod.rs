@@ -9,6 +9,7 @@ mod operations;
 mod release;
 mod sites;
 mod templates;
+mod updates;
 mod variants;
 
 use std::fs::File;
@@ -25,8 +26,9 @@ use release::Release;
 const TOOLS: &str = "/var/tmp/howdah-kubernetes/conda/bin";
 const SHORT: &str = "wrong_values,delete_leader,cut_leader,parameter";
 const ALL: &str = "wrong_values,delete_leader,kill_leader,cut_leader,cut_standby,drain,three_drains,lost_node,\
-    rolling_update,parameter,passwords,scale,hibernate,supervised,larger_volumes,without_api,witness,no_rights,\
-    templates_alone,dependency,from_0_3_0,major_upgrade,backups,second_site,standby_of";
+    rolling_update,parameter,passwords,scale,hibernate,supervised,standbys_first,rollback,job_without_contact,slow_api,without_api,\
+    witness,no_rights,added_node,larger_volumes,own_certificate,repair,templates_alone,dependency,from_0_3_0,from_0_4_0,from_0_5_0,\
+    major_upgrade,backups,second_site,standby_of";
 
 /// A shell with Helm and kubectl, in which `$CHART` is the chart.
 fn shell(test: &str) -> Result<Shell> {
@@ -78,7 +80,10 @@ async fn on_release(it: &Release, scenario: &str) -> Result<()> {
         "scale" => operations::scale(it).await,
         "hibernate" => operations::hibernate(it).await,
         "supervised" => operations::supervised(it).await,
-        "larger_volumes" => operations::larger_volumes(it).await,
+        "standbys_first" => updates::standbys_first(it).await,
+        "rollback" => updates::rollback(it).await,
+        "job_without_contact" => updates::job_without_contact(it).await,
+        "slow_api" => failures::slow_api(it).await,
         "kill_leader" => failures::kill_leader(it).await,
         "cut_leader" => failures::cut_leader(it).await,
         "cut_standby" => failures::cut_standby(it).await,
@@ -100,6 +105,12 @@ async fn run(shell: &Shell, scenario: &str, shared: &mut Option<Release>) -> Res
         "templates_alone" => gitops::templates_alone(alone()?).await,
         "dependency" => gitops::dependency(alone()?),
         "from_0_3_0" => gitops::from_0_3_0(alone()?).await,
+        "from_0_4_0" => updates::from_release(alone()?, "0.4.0", "45ae98b6").await,
+        "from_0_5_0" => updates::from_release(alone()?, "0.5.0", "bceb48d0").await,
+        "repair" => updates::repair(alone()?).await,
+        "added_node" => variants::added_node(alone()?).await,
+        "larger_volumes" => gitops::larger_volumes(alone()?).await,
+        "own_certificate" => variants::own_certificate(alone()?).await,
         "major_upgrade" => gitops::major_upgrade(alone()?).await,
         "second_site" => sites::second_site(alone()?).await,
         "standby_of" => sites::standby_of(alone()?).await,

@@ -17,6 +17,7 @@ const FUNCTIONS: &str = r#"
 applied() {
     [ "$(kubectl get statefulset $NAME -o jsonpath={.spec.updateStrategy.type})" = OnDelete ] ||
         kubectl rollout status statefulset $NAME --timeout 4m || return
+    for job in $(kubectl get jobs -o name | grep "/$NAME-update-"); do kubectl wait $job --for condition=Complete --timeout 5m || return; done
     kubectl wait pod/$NAME-1 --for condition=Ready --timeout 4m && timeout 240 kubectl exec $NAME-1 -- howdah chart wait
 }
 change() { helm upgrade $NAME "$CHART" --reset-then-reuse-values "$@" 2>&1; }
@@ -24,6 +25,18 @@ upgrade() { change "$@" && applied 2>&1; }
 pods() { kubectl get pods -l "app.kubernetes.io/instance=$NAME,app.kubernetes.io/component!=job,$1" -o jsonpath='{range .items[*]}{.metadata.name}{"\n"}{end}'; }
 leader() { pods howdah/role=primary; }
 standby() { pods howdah/role=replica | sed -n 1p; }
+epoch() { howdah list -o json | jq .epoch; }
+# volumes CLASS NODE SIZE: three volumes that only this node can mount
+volumes() {
+    echo "{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: $1}, allowVolumeExpansion: true,
+        provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer}" | (echo ---; cat) | kubectl create -f -
+    for n in 1 2 3; do
+        mkdir $STATE/volumes/$1$n
+        echo "{apiVersion: v1, kind: PersistentVolume, metadata: {name: $1$n}, spec: {capacity: {storage: $3}, storageClassName: $1,
+            accessModes: [ReadWriteOnce], local: {path: $STATE/volumes/$1$n}, nodeAffinity: {required: {nodeSelectorTerms:
+            [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [$2]}]}]}}}}" | (echo ---; cat) | kubectl create -f -
+    done
+}
 uids() { kubectl get pods "$@" -o jsonpath='{..metadata.uid}'; }
 node_of() { kubectl get pod $1 -o jsonpath='{.spec.nodeName}'; }
 address() { kubectl get service $1 -o jsonpath='{.spec.clusterIP}'; }

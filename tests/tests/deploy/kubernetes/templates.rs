@@ -35,8 +35,11 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
         it.expect(&format!("! helm template pg \"$CHART\" --set {values} 2>&1"), cause)?;
     }
     for (values, part) in [
-        ("instances=3", "whenUnsatisfiable: DoNotSchedule"),
-        ("spread.requireZones=true", "minDomains: 3"),
+        ("instances=3", r#""whenUnsatisfiable":"DoNotSchedule""#),
+        ("spread.requireZones=true", r#""minDomains":3"#),
+        ("spread.requireNodes=true", r#""minDomains":3"#),
+        ("storage.size=20Gi,storage.initialSize=5Gi", "storage: 5Gi"),
+        ("primaryUpdateStrategy=standbysFirst", "pg-update-"),
         ("resources.limits.cpu=1", r#""failover_after": "3s""#),
         ("service.overrides.rw.type=LoadBalancer", "type: LoadBalancer"),
         ("site.peers={dr-1.db}", "howdah/writes"),

@@ -69,3 +69,37 @@ pub(super) async fn no_rights(shell: &Shell) -> Result<()> {
     it.expect(operations::LAST_CHANGE, "switchover")?;
     it.uninstall()
 }
+
+/// All volumes are on the first node. The rule that spreads the members would send two of them to the new nodes.
+pub(super) async fn added_node(shell: &Shell) -> Result<()> {
+    Release::named(shell, "").run("volumes pinned node1 10Gi; kubectl cordon node2 node3")?;
+    let it = Release::install(shell, "grown", "--set storage.storageClass=pinned")?;
+    it.run("sql rw 'CREATE TABLE t (id bigint)'; kubectl uncordon node2 node3")?;
+    it.planned("an update after nodes were added", "upgrade --set podLabels.new=a").await?;
+    for line in ["kubectl delete pod grown-{2,3}", "kubectl delete pod grown-{1,2,3}"] {
+        it.observe(line, async |_| it.run(line).map(drop)).await?;
+    }
+    it.eventually("echo [$(pods howdah/shares-node)]", "[]").await?;
+    it.uninstall()
+}
+
+/// A single server, whose certificate is renewed as by cert-manager.
+pub(super) async fn own_certificate(shell: &Shell) -> Result<()> {
+    let issue = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=db -addext subjectAltName=DNS:db -keyout own.key -out own.crt 2>&1
+        kubectl create secret tls own --cert own.crt --key own.key --dry-run=client -o yaml | kubectl apply -f -";
+    shell.run(issue)?;
+    let it = Release::install(
+        shell,
+        "tls",
+        "--set instances=1,pooler.enabled=true,tls.existingSecret=own",
+    )?;
+    let verify = r#"for service in rw pooler-rw; do
+        PGPASSWORD=$(secret tls-app password) psql "host=db hostaddr=$(address tls-$service) user=app sslmode=verify-full sslrootcert=own.crt" -XAtc 'SELECT 1'
+    done | xargs"#;
+    it.eventually(verify, "1 1").await?;
+    it.eventually("howdah doctor", "").await?;
+    it.run("! howdah doctor | grep shared_buffers")?;
+    it.run(issue)?;
+    it.eventually(verify, "1 1").await?;
+    it.uninstall()
+}

@@ -41,12 +41,13 @@ impl Job {
             return Ok(false);
         }
         let path = format!("pods/{name}");
-        let is_old = |pod: serde_json::Value| {
+        let is_old = |pod: &serde_json::Value| {
             pod["metadata"]["annotations"]["howdah/revision"] != *self.release.revision
         };
-        if kubernetes::get(&path).await?.is_some_and(is_old) {
+        if let Some(pod) = kubernetes::get(&path).await?.filter(is_old) {
             report(&format!("replacing the pod {name}"))?;
-            kubernetes::delete(&path).await?;
+            let any_version = serde_json::json!({ "metadata": { "uid": pod["metadata"]["uid"] } });
+            kubernetes::delete(&path, &any_version, false).await?;
         }
         Ok(true)
     }

@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use howdah_apply_file::kubernetes::ApiError;
 use howdah_apply_file::kubernetes::release::Release;
+use howdah_apply_file::kubernetes::replacement::{Health, StatefulSets, Templates};
 use howdah_apply_file::{CHART_FILE, Source};
 use howdah_core::message::ProblemCode;
 use howdah_core::status::MemberReport;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
 use super::{PAUSE, error, report};
 use crate::args::Global;
@@ -15,42 +17,67 @@ use crate::client;
 use crate::failure::Failure;
 
 /// The rest of the grace period remains for an orderly stop.
-const REMOVAL_LIMIT: Duration = Duration::from_secs(90);
-const RETRIES: u32 = 4;
+const LEAVE_LIMIT: Duration = Duration::from_secs(90);
+/// A pod whose API server does not answer is stopped after this time.
+const API_LIMIT: Duration = Duration::from_secs(30);
 const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 /// The installed values. `mounted` can be a minute old.
-async fn installed(dir: &Path, mounted: &Release) -> Result<(Source, Release), Failure> {
+pub(super) async fn installed(dir: &Path, mounted: &Release) -> Result<(Source, Release), Failure> {
     let config_map = Path::new(TOKEN).exists().then_some(mounted.scope.as_str());
     let source = Source::read(&dir.join(CHART_FILE), config_map).await.map_err(error)?;
     let release = source.release().map_err(error)?.unwrap_or_else(|| mounted.clone());
     Ok((source, release))
 }
 
+/// Runs before a pod is stopped.
+pub(super) async fn leave(global: &Global, dir: &Path, mounted: &Release) -> Result<(), Failure> {
+    let wait = async {
+        // After `helm uninstall`, there is nothing to wait for.
+        let Ok(Ok((_, release))) = timeout(API_LIMIT, installed(dir, mounted)).await else {
+            return Ok(());
+        };
+        let me = std::env::var("HOWDAH_NAME").map_err(error)?;
+        if release.members().any(|name| *name == me) {
+            while is_needed(&release, &me).await.unwrap_or(false) {
+                sleep(PAUSE * 2).await;
+            }
+            return Ok(());
+        }
+        await_removal(global, &me).await
+    };
+    timeout(LEAVE_LIMIT, wait).await.unwrap_or(Ok(()))
+}
+
+/// Whether Kubernetes stops this member for an update while another one is down, as it does in a rollback. The leader replaces
+/// the pod of the other one meanwhile.
+async fn is_needed(release: &Release, me: &str) -> Result<bool, ApiError> {
+    if !release.may_replace_pods
+        || release.supervised
+        || release.standbys_first
+        || release.hibernates
+    {
+        return Ok(false);
+    }
+    let sets = StatefulSets::read(release).await?;
+    if sets.templates(release) != Templates::Awaited {
+        return Ok(false);
+    }
+    let (own, others): (Vec<_>, Vec<_>) =
+        sets.pods(release).await?.into_iter().partition(|pod| pod.name == me);
+    Ok(own.iter().any(|pod| pod.is_outdated)
+        && others.iter().any(|pod| pod.health == Health::Ready)
+        && others.iter().any(|pod| pod.health != Health::Ready))
+}
+
 /// Without a hook, Kubernetes deletes the surplus pods at once, although they may be the majority. The leader removes their
 /// members in the meantime.
-pub(super) async fn leave(global: &Global, dir: &Path, mounted: &Release) -> Result<(), Failure> {
-    let mut values = installed(dir, mounted).await;
-    for _ in 0..RETRIES {
-        if values.is_err() {
-            sleep(PAUSE * 2).await;
-            values = installed(dir, mounted).await;
-        }
-    }
-    // After `helm uninstall`, there is nothing to wait for.
-    let Ok((_, release)) = values else { return Ok(()) };
-    let me = std::env::var("HOWDAH_NAME").map_err(error)?;
-    if release.members().any(|name| *name == me) {
-        return Ok(());
-    }
-    let began = Instant::now();
+async fn await_removal(global: &Global, me: &str) -> Result<(), Failure> {
     let endpoints = client::endpoints(global)?;
-    let is_member = async || {
-        client::reach(&endpoints)
-            .await
-            .is_ok_and(|reached| reached.status.any_member(&me).is_some())
-    };
-    while began.elapsed() < REMOVAL_LIMIT && is_member().await {
+    while client::reach(&endpoints)
+        .await
+        .is_ok_and(|reached| reached.status.any_member(me).is_some())
+    {
         sleep(PAUSE).await;
     }
     Ok(())
