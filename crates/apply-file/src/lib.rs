@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_config::desired::Desired;
+use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::applying::Stage;
 use howdah_core::status::{ClusterView, Detector, FileFacts};
 use howdah_core::text::{Diagnostic, clip};
@@ -121,7 +122,16 @@ impl Memory {
         if source.object.is_none() {
             node.with_view(|view| plan::check_agreement(view, checksum, release.is_some()))?;
         }
-        let mut desired = source.desired().map_err(Obstacle::Failed)?;
+        let mut desired = match (source.desired(), &release) {
+            // The file can have a key that only the version in the new pods knows.
+            (Err(why), Some(release))
+                if release.standbys_first && node.state().permits(ActivityRequest::Unattended) =>
+            {
+                let steps = Steps { node, postgres: None, source, release: Some(release) };
+                return Box::pin(steps.pods(release)).await.and(Err(Obstacle::Failed(why)));
+            }
+            (desired, _) => desired.map_err(Obstacle::Failed)?,
+        };
         // What concerns the whole cluster is up to the release that has the leader.
         if let Some(release) = release.as_mut().filter(|_| !node.with_view(plan::is_in_charge)) {
             desired = Desired { members: desired.members, ..Desired::default() };

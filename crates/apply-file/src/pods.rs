@@ -4,10 +4,13 @@ use howdah_core::MemberName;
 use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::forecast::first_unmet;
 use howdah_core::status::ClusterView;
+use howdah_node::clock;
 
 use crate::kubernetes::ApiError;
 use crate::kubernetes::release::Release;
-use crate::kubernetes::replacement::{self, Health, Next, Pod, StatefulSets, Templates};
+use crate::kubernetes::replacement::{
+    self, Health, Next, Pod, RECOVERY_TIME, StatefulSets, Templates,
+};
 use crate::kubernetes::volumes::{self, VolumeError};
 use crate::plan::Obstacle;
 use crate::steps::Steps;
@@ -48,7 +51,8 @@ impl Steps<'_> {
             add_own_knowledge(view, &mut pods);
             let name = match replacement::next(&pods) {
                 Next::Replace(name) => name,
-                Next::Done | Next::Await(_) => return Err(Obstacle::Passing),
+                Next::Done => return Err(Obstacle::Passing),
+                Next::Await(name) => return Err(awaiting(view, name)),
             };
             let pod = pods.iter().find(|pod| pod.name == name).ok_or(Obstacle::Passing)?;
             check_stop(view, pod).map(|()| pod.clone())
@@ -103,29 +107,59 @@ impl Steps<'_> {
 /// Kubernetes needs up to a minute to notice that a member has failed, and its labels follow the leader with a delay.
 fn add_own_knowledge(view: &ClusterView<'_>, pods: &mut [Pod]) {
     let report = view.report();
+    // Pods stay ready while there is no leader, but the new values may be the repair.
+    let is_out = view
+        .own
+        .outage
+        .as_ref()
+        .is_some_and(|open| clock::wall().since(open.began) > RECOVERY_TIME);
     for pod in pods {
         let name = MemberName::from(pod.name.as_str());
         pod.leads = view.state.first_upstream() == Some(&name);
-        let serves = view.recent_status(&name).is_some_and(|status| {
-            view.state.is_witness(&name) || status.running && status.admits_clients
+        let responds = view.recent_status(&name).is_some();
+        let serves = report.any_member(&pod.name).is_some_and(|member| {
+            let has_data = member.admits_clients && (pod.leads || member.gets_wal());
+            responds && member.is_ready && (member.is_witness() || has_data)
         });
-        let is_ready = report.any_member(&pod.name).is_some_and(|member| member.is_ready);
-        if pod.health == Health::Ready && !(serves && is_ready) {
+        pod.health = match pod.health {
+            Health::Ready if is_out && responds => Health::Unready,
             // Whether it is down is not known yet, so it is only awaited.
-            pod.health = Health::Leaving;
-        } else if pod.health == Health::Unready && view.recent_status(&name).is_none() {
-            pod.health = Health::Stopped;
-        }
+            Health::Ready if !serves => Health::Leaving,
+            Health::Unready if !responds => Health::Stopped,
+            health => health,
+        };
+    }
+}
+
+/// A member that is being copied or started can take hours, and reports its own problems.
+fn awaiting(view: &ClusterView<'_>, name: &str) -> Obstacle {
+    match view.recent_status(&name.into()) {
+        Some(status) if status.facts.is_working => Obstacle::Passing,
+        _ => Obstacle::Waiting(format!(
+            "the update waits until {name} serves; see `kubectl describe pod {name}`"
+        )),
     }
 }
 
 /// Whether the member in this pod may be stopped now. A leader hands over when its pod is deleted.
 fn check_stop(view: &ClusterView<'_>, pod: &Pod) -> Result<(), Obstacle> {
-    if pod.health != Health::Ready {
+    if pod.health == Health::Stopped {
         return Ok(());
     }
-    if view.state.first_upstream().is_none() || !view.state.permits(ActivityRequest::Restart) {
+    // The voters can also be at other sites.
+    let mut voters = view.raft.voters.iter().map(|voter| MemberName(voter.member.clone()));
+    let is_absent =
+        |name: &MemberName| view.recent_status(name).is_none_or(|status| status.stopping);
+    if let Some(absent) = voters.find(|name| name.0 != pod.name && is_absent(name)) {
+        return Err(Obstacle::Waiting(format!(
+            "the update waits for {absent}, which does not respond"
+        )));
+    }
+    if !view.state.permits(ActivityRequest::Restart) {
         return Err(Obstacle::Passing);
+    }
+    if pod.health == Health::Unready {
+        return Ok(());
     }
     if !pod.leads || view.state.members.len() == 1 {
         return Ok(());

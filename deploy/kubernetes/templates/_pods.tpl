@@ -59,15 +59,15 @@ The rules that spread the members. With minDomains, a member waits instead of jo
 or zones are available. A strict rule ignores the pods that share their place with a member that cannot leave its volume.
 */}}
 {{- define "howdah.spread" -}}
-{{- $installed := dict }}
-{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "howdah.name" .) }}
-{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list $set }}
-  {{- if and (hasSuffix "hostname" .topologyKey) (eq .whenUnsatisfiable "DoNotSchedule") }}{{ $installed = . }}{{ end }}
+{{- $name := include "howdah.name" . }}
+{{- $needsNodes := (dig "data" "release.json" "{}" (lookup "v1" "ConfigMap" .Release.Namespace $name) | fromJson).requires_nodes }}
+{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+  {{- if and (hasSuffix "hostname" .topologyKey) .minDomains }}{{ $needsNodes = true }}{{ end }}
 {{- end }}
 {{- $spread := .Values.spread }}
-{{- $needsNodes := kindIs "bool" $spread.requireNodes | ternary $spread.requireNodes (hasKey $installed "minDomains") }}
-{{- /* Without access to the API, no member could set that label. */}}
-{{- $isStrict := or $needsNodes .Values.rbac.create (and $installed (not (kindIs "bool" $spread.requireNodes))) }}
+{{- if kindIs "bool" $spread.requireNodes }}{{ $needsNodes = $spread.requireNodes }}{{ end }}
+{{- /* Without access to the API, no member can set that label. */}}
+{{- $isStrict := or .Values.rbac.create (ne (toString $spread.requireNodes) "false") }}
 {{- range list
   (dict "key" "kubernetes.io/hostname" "label" "howdah/shares-node" "isStrict" $isStrict "needsThree" $needsNodes)
   (dict "key" "topology.kubernetes.io/zone" "label" "howdah/shares-zone" "isStrict" $spread.requireZones "needsThree" $spread.requireZones) }}

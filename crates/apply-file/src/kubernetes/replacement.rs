@@ -10,6 +10,9 @@ use super::placement::VERSION_LABEL;
 use super::release::Release;
 use super::{ApiError, condition};
 
+/// A cluster that serves nobody gets this time to recover by itself, for example with a failover.
+pub const RECOVERY_TIME: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// From the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {

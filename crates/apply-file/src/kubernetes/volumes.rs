@@ -16,6 +16,8 @@ pub struct Volume {
     pub size: String,
     /// The size in the template of the StatefulSet.
     pub initial_size: String,
+    /// Helm has found this size in the template, so the operator may be replacing the claims instead of enlarging them.
+    pub may_stay_small: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -53,9 +55,8 @@ pub async fn enlarge(release: &Release) -> Result<(), VolumeError> {
     for volume in &release.volumes {
         for claim in &volume.claims {
             match enlarge_claim(claim, &volume.size).await {
-                // With this size in the template, the operator may be replacing the claims instead.
                 Err(VolumeError::Refused { .. } | VolumeError::Growing { .. })
-                    if volume.size == volume.initial_size => {}
+                    if volume.may_stay_small => {}
                 outcome => result = result.and(outcome),
             }
         }
@@ -88,13 +89,20 @@ pub async fn discard_smaller_templates(release: &Release) -> Result<Vec<String>,
     let mut done = Vec::new();
     for volume in &release.volumes {
         let path = format!("statefulsets/{}", volume.stateful_set);
+        // A size that the storage class has refused can be taken back.
+        let first = volume.claims.first().map_or("", String::as_str);
+        let claim =
+            super::get(&format!("persistentvolumeclaims/{first}")).await?.unwrap_or_default();
+        let requested = claim["spec"]["resources"]["requests"]["storage"].as_str().and_then(bytes);
+        let wanted = bytes(&volume.initial_size);
         let is_outgrown = |set: &Value| {
             let mut templates =
                 set["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten();
             templates.any(|template| {
                 let size = &template["spec"]["resources"]["requests"]["storage"];
+                let size = size.as_str().and_then(bytes);
                 template["metadata"]["name"] == *volume.name
-                    && is_smaller(size, &volume.initial_size)
+                    && (size < wanted || size > wanted && requested == wanted)
             })
         };
         let mut has_deleted = false;

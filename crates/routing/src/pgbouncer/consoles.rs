@@ -35,6 +35,8 @@ pub(super) struct Consoles {
 pub(super) struct Paused {
     /// `None` if the command has not returned. The process is paused nevertheless.
     session: Option<Console>,
+    /// No other session had paused the process before.
+    is_first: bool,
     pub failure: Option<SessionError>,
 }
 
@@ -118,21 +120,28 @@ pub(super) async fn await_logins(session: &Console) {
 impl Paused {
     pub async fn send(session: Console, limit: Duration) -> Self {
         match session.command("PAUSE", limit).await {
-            Ok(()) => Self { session: Some(session), failure: None },
+            Ok(()) => Self { session: Some(session), is_first: true, failure: None },
             // Another session has reached the same process, or another member controls it, too.
             Err(why @ SessionError::Statement { .. }) if why.to_string().contains("already") => {
-                Self { session: Some(session), failure: None }
+                Self { session: Some(session), is_first: false, failure: None }
             }
-            Err(why) => Self { session: None, failure: Some(why) },
+            Err(why) => Self { session: None, is_first: true, failure: Some(why) },
+        }
+    }
+
+    /// PgBouncer tells its clients the version of the first server until `RECONNECT`, and the pause may have been for an upgrade.
+    /// After `RESUME`, the command would abort the new logins. Returns false if it could not be sent.
+    pub async fn forget_server(&self) -> bool {
+        match &self.session {
+            _ if !self.is_first => true,
+            Some(session) => session.command("RECONNECT", RESPONSE_LIMIT).await.is_ok(),
+            None => false,
         }
     }
 
     /// Resumes the process through the session that has paused it. Returns false if that is not possible.
     pub async fn end(&self) -> bool {
         let Some(session) = &self.session else { return false };
-        // PgBouncer tells its clients the version of the first server until this command. The pause may have been for an upgrade.
-        // After `RESUME`, the command would abort the new logins.
-        let _ = session.command("RECONNECT", RESPONSE_LIMIT).await;
         resume(session).await.is_ok()
     }
 }

@@ -230,11 +230,12 @@ impl PgBouncer {
                 "resuming PgBouncer without a primary: it was paused for {MAX_PAUSE:?}"
             );
         }
+        let forgotten = join_all(processes.iter().map(Paused::forget_server)).await;
+        if forgotten.is_empty() || forgotten.contains(&false) {
+            let _ = self.consoles.send_to_all("RECONNECT").await;
+        }
         let resumed = join_all(processes.iter().map(Paused::end)).await;
         if resumed.is_empty() || resumed.contains(&false) {
-            if !resumed.contains(&true) {
-                let _ = self.consoles.send_to_all("RECONNECT").await;
-            }
             self.insist(|| self.consoles.resume_all(true)).await;
         }
         self.set(state);

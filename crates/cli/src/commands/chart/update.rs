@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use howdah_apply_file::kubernetes::ApiError;
 use howdah_apply_file::kubernetes::release::Release;
-use howdah_apply_file::kubernetes::replacement::{self, Health, Next, StatefulSets, Templates};
+use howdah_apply_file::kubernetes::replacement::{
+    self, Health, Next, RECOVERY_TIME, StatefulSets, Templates,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{in_pod, report};
 use crate::failure::Failure;
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// A cluster in which no pod is ready gets this time to recover by itself, for example with a failover.
-const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// Returns when all pods have the present template, and are ready. Tools can wait for this.
 pub(super) async fn run(dir: &Path, mounted: &Release) -> Result<(), Failure> {
