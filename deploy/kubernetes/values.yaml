@@ -78,9 +78,10 @@ tls: { existingSecret: "" }
 
 # Further roles and databases, as for `howdah apply`. A role that can log in gets the Secret NAME-role-ROLE.
 #   roles:
-#     reports: { in_roles: [pg_read_all_data], existingSecret: reports }
+#     reports: { existingSecret: reports }
 #   databases:
-#     shop: { owner: app, encoding: UTF8, locale: C, extensions: [pg_trgm] }
+#     shop: { owner: app, encoding: UTF8, locale: C, extensions: [pg_trgm], access: { reports: read } }
+# `app` takes the keys `access` and `schemas`, too. See docs/access.md.
 roles: {}
 databases: {}
 

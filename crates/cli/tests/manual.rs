@@ -92,7 +92,11 @@ fn read_configuration(text: &str, dir: &Path) -> Result<(), String> {
         let file = |it: &&str| SourceFile { path: path.clone(), text: (*it).into(), mode: 0o600 };
         Sources { files: texts.iter().map(file).collect(), named: path, ..Sources::default() }
     };
-    if has("members") {
+    if has("members") || has("databases") {
+        for name in ["shop", "web", "reports", "billing"] {
+            std::fs::write(dir.join(format!("{name}.password")), "secret")
+                .map_err(|why| why.to_string())?;
+        }
         return Desired::read(&document, dir).map(drop).map_err(|error| error.to_string());
     }
     let result = if has("scope") && !has("postgresql") {

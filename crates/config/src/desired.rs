@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use howdah_core::provision::access::{Access, AccessLevel, Schema};
 use howdah_core::provision::{ATTRIBUTES, Database, Objects, Password, Role};
 use serde_json::{Map, Value, json};
 
@@ -115,7 +116,7 @@ impl Desired {
                 }
                 "databases" => {
                     for (name, at) in at.with_value()?.entries()? {
-                        desired.objects.databases.insert(at.name(name)?, database(&at)?);
+                        desired.objects.databases.insert(at.name(name)?, database(name, &at)?);
                     }
                 }
                 other => return at.unknown(other, &["members", "settings", "roles", "databases"]),
@@ -232,7 +233,7 @@ fn password_in(at: &At<'_>, dir: &Path) -> Result<Password> {
     }
 }
 
-fn database(section: &At<'_>) -> Result<Database> {
+fn database(name: &str, section: &At<'_>) -> Result<Database> {
     let mut database = Database::default();
     for (key, at) in section.entries()? {
         match key.as_str() {
@@ -240,10 +241,58 @@ fn database(section: &At<'_>) -> Result<Database> {
             "encoding" => database.encoding = Some(at.name(at.text()?)?),
             "locale" => database.locale = Some(at.text()?.to_owned()),
             "extensions" => database.extensions = at.names()?,
-            other => return at.unknown(other, &["owner", "encoding", "locale", "extensions"]),
+            "access" if ["postgres", "template0", "template1"].contains(&name) => {
+                return at.error(
+                    "Howdah and poolers need this database; put the tables into another one",
+                );
+            }
+            "access" => database.access = Some(access(&at, None)?),
+            "schemas" => {
+                for (name, at) in at.with_value()?.entries()? {
+                    database.schemas.insert(at.name(name)?, schema(name, &at)?);
+                }
+            }
+            other => {
+                let known = ["owner", "encoding", "locale", "extensions", "access", "schemas"];
+                return at.unknown(other, &known);
+            }
         }
     }
     Ok(database)
+}
+
+fn schema(name: &str, section: &At<'_>) -> Result<Schema> {
+    if name.starts_with("pg_") || name == "information_schema" {
+        return section.error("this name is reserved for PostgreSQL; choose another");
+    }
+    let mut schema = Schema::default();
+    for (key, at) in section.entries()? {
+        match key.as_str() {
+            "owner" => schema.owner = Some(at.name(at.text()?)?),
+            "access" => schema.access = Some(access(&at, Some(name))?),
+            other => return at.unknown(other, &["owner", "access"]),
+        }
+    }
+    Ok(schema)
+}
+
+/// Without a value, the key would lock all roles out.
+fn access(section: &At<'_>, schema: Option<&str>) -> Result<Access> {
+    let levels = AccessLevel::all_in(schema);
+    let mut access = Access::new();
+    for (role, at) in section.with_value()?.entries()? {
+        let written = at.value.as_str().unwrap_or_default();
+        let Some(level) = levels.iter().find(|level| written.eq_ignore_ascii_case(level.name()))
+        else {
+            let names = Vec::from_iter(levels.iter().map(|level| level.name()));
+            return at.error(format!("must be one of {}", names.join(", ")));
+        };
+        if role.starts_with("pg_") || role == "public" {
+            return at.error("this name is reserved for PostgreSQL; list your own roles");
+        }
+        access.insert(at.name(role)?, *level);
+    }
+    Ok(access)
 }
 
 #[cfg(test)]
@@ -288,7 +337,8 @@ mod tests {
     #[test]
     fn the_document_describes_the_same_cluster() {
         let text = "members: [n1]\nsettings: {ttl: 5}\nroles: {a: , b: {login: no, connection_limit: 5, in_roles: [a]}}\n\
-                    databases: {d: , e: {owner: a, encoding: UTF8, locale: C, extensions: [citext]}}";
+                    databases: {d: , e: {owner: a, encoding: UTF8, locale: C, extensions: [citext]},\
+                    f: {access: {}, schemas: {s: , t: {owner: a, access: {b: read}}}}}";
         let desired = read(text).unwrap();
         assert_eq!(read(&desired.document().to_string()), Ok(desired));
     }
@@ -312,7 +362,15 @@ mod tests {
             ("roles: {pg_a: }", "roles.pg_a: this name is reserved for PostgreSQL; choose another"),
             (
                 "databases: {d: {size: 1}}",
-                "databases.d.size: unknown key; the keys are owner, encoding, locale, extensions",
+                "databases.d.size: unknown key; the keys are owner, encoding, locale, extensions, access, schemas",
+            ),
+            (
+                "databases: {d: {access: }}",
+                "databases.d.access: is empty; write its value, or remove the key",
+            ),
+            (
+                "databases: {d: {schemas: {s: {access: {a: connect}}}}}",
+                "databases.d.schemas.s.access.a: must be one of read, write",
             ),
             (
                 "settings:\n#  ttl: 10",

@@ -10,7 +10,17 @@ resources:
 
 spread: { onePerNode: true }
 
-app: { database: linkdb, owner: linkuser }
+# Each service owns a schema with its own name, and cannot use the others.
+app:
+  database: linkdb
+  owner: linkuser
+  access: { user_svc: connect, chat_svc: connect, discovery_svc: connect, search_svc: connect, ai_svc: connect }
+  schemas:
+    user_svc: { owner: user_svc }
+    chat_svc: { owner: chat_svc }
+    discovery_svc: { owner: discovery_svc }
+    search_svc: { owner: search_svc }
+    ai_svc: { owner: ai_svc }
 roles: { user_svc: {}, chat_svc: {}, discovery_svc: {}, search_svc: {}, ai_svc: {} }
 
 settings:

@@ -157,7 +157,7 @@ s3_credentials:
 {{- if .Values.pooler.enabled }}
   {{- $_ := set $roles "howdah_pooler" (dict "in_roles" (list "pg_read_all_data")) }}
 {{- end }}
-{{- $databases := merge (dict .Values.app.database (dict "owner" .Values.app.owner)) (deepCopy .Values.databases) }}
+{{- $databases := merge (dict .Values.app.database (pick (deepCopy .Values.app) "owner" "access" "schemas")) (deepCopy .Values.databases) }}
 {{- toPrettyJson (dict "members" (include "howdah.members" . | fromJsonArray) "settings" (include "howdah.settings" . | fromJson)
   "roles" $roles "databases" $databases) }}
 {{- end }}
@@ -183,8 +183,10 @@ s3_credentials:
     {{- range until (empty $suffix | ternary (int $.Values.instances) 1) }}
       {{- $claims = append $claims (printf "%s-%s-%d" $name $set (add1 .)) }}
     {{- end }}
+    {{- $initial := include "howdah.initialSize" (list $ $set $name $it) }}
+    {{- $isConnected := not (empty (lookup "v1" "ServiceAccount" $.Release.Namespace "default")) }}
     {{- $volumes = append $volumes (dict "stateful_set" $set "name" $name "claims" $claims "size" $it.size
-      "initial_size" (include "howdah.initialSize" (list $ $set $name $it))) }}
+      "initial_size" $initial "may_stay_small" (and $isConnected (eq $initial $it.size))) }}
   {{- end }}
 {{- end }}
 {{- toPrettyJson (dict
@@ -199,6 +201,7 @@ s3_credentials:
   "may_replace_pods" .Values.rbac.create
   "standbys_first" (eq .Values.primaryUpdateStrategy "standbysFirst")
   "volumes" $volumes
+  "requires_nodes" (hasKey (include "howdah.spread" . | fromYamlArray | first) "minDomains")
   "hibernates" .Values.hibernate
   "postgres" (.Values.postgres | default dict)
   "secrets" $generated

@@ -12,7 +12,7 @@ fn write(cluster: &Cluster, text: &str) -> Result<String> {
     Ok(file.display().to_string())
 }
 
-fn apply(cluster: &Cluster, text: &str) -> Result<String> {
+pub(super) fn apply(cluster: &Cluster, text: &str) -> Result<String> {
     cluster.howdah(&["apply", "--yes", &write(cluster, text)?])
 }
 

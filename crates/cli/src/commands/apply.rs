@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use howdah_config::cluster::Change;
 use howdah_config::desired::Desired;
-use howdah_core::level::V0_4_0;
+use howdah_core::level::{V0_4_0, V0_6_0, Versioned as _};
 use howdah_core::provision::Objects;
 use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
@@ -187,6 +187,10 @@ impl Apply<'_> {
     async fn difference(&self, status: &ClusterReport) -> Result<ApplyView, Failure> {
         if !status.voters.has_quorum {
             return Err(Failure::Refused(OperationError::NoMajority.to_string()));
+        }
+        // An older member would call the document invalid.
+        if self.desired.objects.level() >= V0_6_0 && status.feature_level < V0_6_0 {
+            return Err(Failure::Refused(OperationError::MembersTooOld.to_string()));
         }
         let mut view = ApplyView { dry_run: self.args.dry_run, ..ApplyView::default() };
         if let Some(wanted) = &self.desired.members {

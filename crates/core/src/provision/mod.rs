@@ -1,9 +1,14 @@
 //! The roles and databases that `howdah apply` describes, and the changes that lead to them.
 
+pub mod access;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Debug, Display, Formatter, Result};
 
 use serde::{Deserialize, Serialize};
+
+use crate::level::{V0_3_0, V0_6_0, Versioned};
+use access::{Access, AccessChange, Schema};
 
 /// Roles and databases, by their names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +74,17 @@ pub struct Database {
     pub locale: Option<String>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub extensions: BTreeSet<String>,
+    /// With `None`, the rights in the database stay as they are.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<Access>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub schemas: BTreeMap<String, Schema>,
+}
+
+impl Versioned for Objects {
+    fn level(&self) -> u32 {
+        if self.databases.values().any(Database::has_rights) { V0_6_0 } else { V0_3_0 }
+    }
 }
 
 /// No change drops a role, a database or an extension.
@@ -103,6 +119,10 @@ pub enum ObjectChange {
         database: String,
         name: String,
     },
+    Access {
+        database: String,
+        change: AccessChange,
+    },
 }
 
 impl ObjectChange {
@@ -132,6 +152,7 @@ impl ObjectChange {
                 let what = loses.or(gains.then(|| "becomes a superuser".to_owned()))?;
                 Some(format!("role {role} {what}"))
             }
+            Self::Access { database, change } => change.warning(database),
             _ => None,
         }
     }
@@ -145,8 +166,10 @@ impl Objects {
     /// A role that these objects refer to, but which neither they nor `present` contain.
     pub fn missing_role(&self, present: &Self) -> Option<&String> {
         let groups = self.roles.values().flat_map(|role| &role.in_roles);
-        let mut named =
-            groups.chain(self.databases.values().filter_map(|database| database.owner.as_ref()));
+        let owners = self.databases.values().filter_map(|database| database.owner.as_ref());
+        let mut named = groups
+            .chain(owners)
+            .chain(self.databases.values().flat_map(Database::roles_with_rights));
         named.find(|name| !self.roles.contains_key(*name) && !present.roles.contains_key(*name))
     }
 
@@ -241,6 +264,7 @@ impl Display for ObjectChange {
             Self::CreateExtension { database, name } => {
                 write!(f, "create extension {name} in database {database}")
             }
+            Self::Access { database, change } => f.write_str(&change.text(database)),
             Self::Replicate => f.write_str("wait until the standbys have the roles and databases"),
             Self::SetOwner { database, owner } => {
                 write!(f, "change the owner of database {database} to {owner}")

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use howdah_core::provision::{ATTRIBUTES, Database, Objects, Role};
 use howdah_pgdata::session::{Session, SessionError, get};
 
-use super::STATEMENT_LIMIT;
 use super::passwords::is_stored_as;
+use super::{STATEMENT_LIMIT, access, rights};
 use crate::local::LocalPostgres;
 
 /// The attributes are in the order of `ATTRIBUTES`.
@@ -23,8 +23,13 @@ pub(super) async fn read(
     wanted: &Objects,
 ) -> Result<Objects, SessionError> {
     let mut present = Objects::default();
+    // The key `access` describes these roles and their members.
+    let groups = rights::groups(session).await?;
     for row in session.query(ROLES, &[]).await? {
         let name: String = get(&row, 0, "a role")?;
+        if groups.contains_key(&name) {
+            continue;
+        }
         let flags = ATTRIBUTES.iter().zip(get::<Vec<bool>>(&row, 1, "its attributes")?);
         let stored: Option<String> = get(&row, 3, "its password")?;
         let mut password = None;
@@ -41,7 +46,10 @@ pub(super) async fn read(
                 .map(|(attribute, _)| attribute.0.to_owned())
                 .collect(),
             connection_limit: get::<i32>(&row, 2, "its limit")?.try_into().ok(),
-            in_roles: get::<Vec<String>>(&row, 4, "its groups")?.into_iter().collect(),
+            in_roles: get::<Vec<String>>(&row, 4, "its groups")?
+                .into_iter()
+                .filter(|name| !groups.contains_key(name))
+                .collect(),
             password,
         };
         present.roles.insert(name, role);
@@ -59,6 +67,7 @@ pub(super) async fn read(
             } else {
                 BTreeSet::new()
             },
+            ..Database::default()
         };
         present.databases.insert(name, database);
     }
@@ -85,12 +94,17 @@ pub async fn export(postgres: &LocalPostgres, reserved: &[&str]) -> Result<Objec
     let open = names(&session, sql).await?;
     objects.roles.retain(|name, _| !name.starts_with("pg_") && !reserved.contains(&name.as_str()));
     objects.databases.retain(|name, _| open.contains(name));
+    let groups = rights::groups(&session).await?;
     for (name, database) in &mut objects.databases {
+        if !groups.is_empty() {
+            let session = postgres.sessions.session_in(name, STATEMENT_LIMIT).await?;
+            access::describe(name, database, &rights::read(&session).await?, &groups);
+        }
         database.extensions = extensions(postgres, name).await?;
         database.extensions.remove("plpgsql");
     }
-    objects
-        .databases
-        .retain(|name, database| name != "postgres" || !database.extensions.is_empty());
+    objects.databases.retain(|name, database| {
+        name != "postgres" || !database.extensions.is_empty() || database.has_rights()
+    });
     Ok(objects)
 }

@@ -3,11 +3,14 @@
 //! As in [`howdah_pgdata::roles`], only SCRAM verifiers are sent. A password is compared with the stored verifier here, so that a
 //! repetition changes nothing.
 
+mod access;
 mod catalog;
 mod passwords;
+mod rights;
 
 use std::time::Duration;
 
+use howdah_core::provision::access::AccessChange;
 use howdah_core::provision::{Database, ObjectChange, Objects};
 use howdah_pgdata::roles::UNLOGGED;
 use howdah_pgdata::session::{Session, SessionError, get, identifier, literal};
@@ -40,11 +43,16 @@ pub enum ProvisionError {
     #[error("cannot read the roles and databases: {0}")]
     Read(#[from] SessionError),
     #[error("cannot {change}: {cause}")]
-    Change { change: ObjectChange, cause: SessionError },
+    Change { change: Box<ObjectChange>, cause: SessionError },
     #[error(
         "PostgreSQL has accepted the statement to {0}, but it has had no effect; make this change with SQL"
     )]
     NoEffect(ObjectChange),
+    #[error(
+        "cannot grant on {}, which an open transaction is changing; run `howdah apply` again when it has ended",
+        .0.join(", ")
+    )]
+    Locked(Vec<String>),
     #[error(
         "the leader has the roles and databases, but too few standbys have confirmed them, so a failover can undo \
          them; see `howdah doctor`, and run `howdah apply` again"
@@ -65,10 +73,11 @@ pub async fn provision(
     let session = postgres.sessions.session(STATEMENT_LIMIT).await?.for_long_work().await?;
     session.execute(UNLOGGED).await?;
     let present = catalog::read(postgres, &session, wanted).await?;
-    let changes = wanted.changes_from(&present);
-    let work = Work { postgres, session, wanted };
+    let mut changes = wanted.changes_from(&present);
+    let work = Work { postgres, session, wanted, reserved };
     work.check(&present, &changes).await?;
     if dry_run {
+        changes.extend(work.access_changes(&present).await?);
         // An earlier attempt may have made changes that only the leader has.
         let is_pending = changes.is_empty()
             && !postgres.probes.is_replicated(&work.session, PLANNING_LIMIT).await?;
@@ -81,6 +90,8 @@ pub async fn provision(
     if let Some(change) = wanted.changes_from(&present).into_iter().next() {
         return Err(ProvisionError::NoEffect(change));
     }
+    // The rights in a new database depend on its template.
+    changes.extend(work.make_access_changes(&present).await?);
     if !postgres.probes.is_replicated(&work.session, REPLICATION_LIMIT).await? {
         return Err(ProvisionError::NotReplicated);
     }
@@ -91,6 +102,8 @@ struct Work<'a> {
     postgres: &'a LocalPostgres,
     session: Session,
     wanted: &'a Objects,
+    /// The superuser comes first.
+    reserved: &'a [&'a str],
 }
 
 impl Work<'_> {
@@ -103,6 +116,7 @@ impl Work<'_> {
         if let Some(name) = self.wanted.missing_role(present) {
             return Err(ProvisionError::MissingRole(name.clone()));
         }
+        self.check_access(present)?;
         for (name, database) in &self.wanted.databases {
             if let Some(what) = self.obstacle_to(database, present, name).await? {
                 return Err(ProvisionError::Database { name: name.clone(), what });
@@ -168,30 +182,66 @@ impl Work<'_> {
 
     async fn make(&self, change: &ObjectChange) -> Result<(), ProvisionError> {
         let sql = statement(change, self.wanted);
-        let major = self.postgres.install().major;
         let made = async {
             match change {
                 ObjectChange::CreateExtension { database, .. } => {
                     let session = self.postgres.sessions.session_in(database, STATEMENT_LIMIT);
                     session.await?.for_long_work().await?.execute(&sql).await
                 }
-                ObjectChange::Revoke { role, group } if versions::has_several_grantors(major) => {
-                    let query = format!(
-                        "SELECT pg_get_userbyid(grantor)::text FROM pg_auth_members \
-                         WHERE pg_get_userbyid(member) = {} AND pg_get_userbyid(roleid) = {}",
-                        literal(role),
-                        literal(group)
-                    );
-                    for grantor in catalog::names(&self.session, &query).await? {
-                        let sql = format!("{sql} GRANTED BY {}", identifier(&grantor));
-                        self.session.execute(&sql).await?;
-                    }
-                    Ok(())
-                }
+                ObjectChange::Revoke { role, group } => self.revoke(group, role).await,
                 _ => self.session.execute(&sql).await,
             }
         };
-        made.await.map_err(|cause| ProvisionError::Change { change: change.clone(), cause })
+        made.await
+            .map_err(|cause| ProvisionError::Change { change: Box::new(change.clone()), cause })
+    }
+
+    async fn revoke(&self, group: &str, role: &str) -> Result<(), SessionError> {
+        let sql = format!("REVOKE {} FROM {}", identifier(group), identifier(role));
+        if !versions::has_several_grantors(self.postgres.install().major) {
+            return self.session.execute(&sql).await;
+        }
+        let query = format!(
+            "SELECT pg_get_userbyid(grantor)::text FROM pg_auth_members \
+             WHERE pg_get_userbyid(member) = {} AND pg_get_userbyid(roleid) = {}",
+            literal(role),
+            literal(group)
+        );
+        for grantor in catalog::names(&self.session, &query).await? {
+            self.session.execute(&format!("{sql} GRANTED BY {}", identifier(&grantor))).await?;
+        }
+        Ok(())
+    }
+
+    async fn make_access_changes(
+        &self,
+        present: &Objects,
+    ) -> Result<Vec<ObjectChange>, ProvisionError> {
+        let (changes, mut locked) = (self.access_changes(present).await?, Vec::new());
+        for planned in &changes {
+            let ObjectChange::Access { database, change } = planned else { continue };
+            // Until the groups may connect, the database must stay open.
+            if matches!(change, AccessChange::Close { .. }) && !locked.is_empty() {
+                continue;
+            }
+            let made = self.change_access(database, change, present).await;
+            locked.extend(made.map_err(|cause| ProvisionError::Change {
+                change: Box::new(planned.clone()),
+                cause,
+            })?);
+        }
+        if !locked.is_empty() {
+            return Err(ProvisionError::Locked(locked));
+        }
+        if changes.is_empty() {
+            return Ok(changes);
+        }
+        // The application can have created further tables meanwhile.
+        let has_failed = |change: &ObjectChange| {
+            !matches!(change, ObjectChange::Access { change: AccessChange::GrantOnObjects(_), .. })
+        };
+        let failed = self.access_changes(present).await?.into_iter().find(has_failed);
+        failed.map_or(Ok(changes), |change| Err(ProvisionError::NoEffect(change)))
     }
 }
 
@@ -226,7 +276,10 @@ fn mismatch(wanted: &Database, template: &Database) -> Option<String> {
 fn statement(change: &ObjectChange, wanted: &Objects) -> String {
     let quoted = |name: &String| identifier(name);
     match change {
-        ObjectChange::Replicate => String::new(),
+        // These have functions of their own.
+        ObjectChange::Replicate | ObjectChange::Revoke { .. } | ObjectChange::Access { .. } => {
+            String::new()
+        }
         ObjectChange::CreateRole(role) => format!("CREATE ROLE {}", quoted(role)),
         ObjectChange::SetAttributes { role, keywords } => {
             format!("ALTER ROLE {} {}", quoted(role), keywords.join(" "))
@@ -239,9 +292,6 @@ fn statement(change: &ObjectChange, wanted: &Objects) -> String {
         }
         ObjectChange::Grant { role, group } => {
             format!("GRANT {} TO {}", quoted(group), quoted(role))
-        }
-        ObjectChange::Revoke { role, group } => {
-            format!("REVOKE {} FROM {}", quoted(group), quoted(role))
         }
         ObjectChange::CreateDatabase { name, owner } => {
             let Database { encoding, locale, .. } =

@@ -63,6 +63,10 @@ impl Stage {
         if *self == Self::Extensions {
             part.roles.clear();
             part.databases.retain(|_, database| !database.extensions.is_empty());
+            for database in part.databases.values_mut() {
+                database.access = None;
+                database.schemas.clear();
+            }
         } else {
             part.databases.values_mut().for_each(|database| database.extensions.clear());
         }

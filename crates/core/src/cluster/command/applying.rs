@@ -48,7 +48,8 @@ impl Apply for BeginApply {
     }
 
     fn contents(&self) -> impl Versioned {
-        (&self.audit, self.changes.settings.as_ref().map(|change| &change.settings))
+        let settings = self.changes.settings.as_ref().map(|change| &change.settings);
+        (&self.audit, (settings, &self.changes.objects))
     }
 
     fn stamp(&mut self, now: WallTime) {
