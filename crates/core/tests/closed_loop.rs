@@ -367,6 +367,15 @@ fn failover_delay_loses_no_acknowledged_commit() {
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
 
+#[test]
+fn failback_loses_no_acknowledged_commit() {
+    let mut settings = in_mode(Mode::Quorum, false);
+    // The faults leave no time for the shortest wait that a user can set.
+    settings.failback_after.ms = 50;
+    let acknowledged = run_all(&settings, Sim::with_preferred_member).acknowledged;
+    assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
+}
+
 fn check_early_elections(Totals { situations, .. }: &Totals) {
     for situation in
         ["its guard suspends PostgreSQL", "PostgreSQL continues", "it opens an early election"]

@@ -1,8 +1,10 @@
 //! The tests of the rules. They are one program, because each would compile the same generic code again.
 
+mod access;
 mod activities;
 mod apply;
 mod closed_loop;
+mod failback;
 #[cfg(feature = "fault-injection")]
 mod fault_injection;
 mod fitness;

@@ -1,4 +1,4 @@
-//! Carries out the scheduled switchovers, restarts and drills when they are due.
+//! Carries out the scheduled switchovers, restarts and drills, and the return to a preferred member, when they are due.
 
 mod restarts;
 
@@ -10,7 +10,8 @@ use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Scheduled, Schedule
 use howdah_core::cluster::command::Unschedule;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::uncopied_slots;
-use howdah_core::status::{ClusterView, Detector, ProblemStore as _};
+use howdah_core::report::FailbackWatch;
+use howdah_core::status::{ClusterView, Detector, Failback, FailbackStage, ProblemStore as _};
 use howdah_core::{MemberName, Problem, level};
 use howdah_node::{NodeHandle, Proposer, clock};
 use howdah_postgres::local::LocalPostgres;
@@ -83,6 +84,27 @@ pub async fn run_drills((node, postgres): (Arc<NodeHandle>, Arc<LocalPostgres>))
             runner::ending(runner::start(&node, &scheduled_caller(&node), drill)).await;
         }
         checked = due.max(clock::wall());
+    }
+}
+
+/// Switches over to a member with a higher priority when that is due. Runs until the agent ends.
+pub async fn run_failbacks(node: Arc<NodeHandle>) {
+    let mut watch = FailbackWatch::default();
+    loop {
+        tokio::time::sleep_until(clock::next_tick(CHECK_INTERVAL)).await;
+        let failback = node.with_view(|view| watch.observe(view, clock::wall()));
+        node.observations.failback.lock().clone_from(&failback);
+        if let Some(Failback { member, stage: FailbackStage::Due }) = failback {
+            tracing::info!("switching over to {member}, which has a higher failover_priority");
+            let request = SwitchoverRequest {
+                leader: node.me.0.clone(),
+                candidate: member.0,
+                ..Default::default()
+            };
+            runner::ending(runner::start(&node, &scheduled_caller(&node), request)).await;
+            // After a failure, the wait begins again.
+            watch = FailbackWatch::default();
+        }
     }
 }
 

@@ -2,8 +2,10 @@
 
 // tier: deploy
 
+mod access;
 mod accounts;
 mod apply;
+mod failback;
 mod fitness;
 mod own_certificates;
 mod patroni_file;

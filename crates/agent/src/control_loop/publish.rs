@@ -150,6 +150,7 @@ impl ControlLoop {
                     .node
                     .state()
                     .has_recorded(&context.node.me, &postgres.checks.findings.borrow()),
+            failback: context.node.observations.failback.lock().clone(),
             tried_servers: context.node.observations.tried_servers.lock().clone(),
         }
     }

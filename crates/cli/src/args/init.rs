@@ -16,6 +16,9 @@ pub struct InitArgs {
     /// A member without PostgreSQL, which only votes; it lets two servers fail over
     #[arg(long, value_name = "NAME=HOST")]
     pub witness: Vec<String>,
+    /// The tag `zone` of a member, such as its data center; repeat it for each member
+    #[arg(long, value_name = "NAME=ZONE")]
+    pub zone: Vec<String>,
     /// Install and start the members through ssh, and wait until they are ready, instead of printing the commands
     #[arg(long)]
     pub install: bool,

@@ -72,6 +72,7 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                     .await
                     .into_iter()
                     .chain(default_memory(&reached.status))
+                    .chain(preferred_member(&reached.status))
                     .chain(no_backups(&reached.status))
                     .chain(reached.status.members.iter().filter_map(withheld_variables));
                 findings.extend(advice.map(|problem| ProblemView::of_cluster(&problem)));
@@ -87,6 +88,12 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
     }
     findings.sort_by_key(|problem| (problem.severity, problem.advice));
     Ok(DoctorView { healthy: doctor::is_healthy(&findings), findings, left_behind, summary })
+}
+
+fn preferred_member(status: &ClusterReport) -> Option<Problem> {
+    let failback = status.members.iter().find(|member| member.leads())?.facts.failback.clone()?;
+    let is_left = failback.stage == howdah_core::status::FailbackStage::LeftToOperator;
+    is_left.then_some(Problem::PreferredMemberWaits { member: failback.member })
 }
 
 fn default_memory(status: &ClusterReport) -> Option<Problem> {

@@ -211,6 +211,20 @@ fn members(args: &InitArgs) -> Result<Vec<MemberArg>, Failure> {
         }
         members.push(member);
     }
+    let mut zoned = Vec::new();
+    for text in &args.zone {
+        let (name, zone) = text.split_once('=').unwrap_or((text, ""));
+        if zone.trim().is_empty()
+            || members.iter().all(|member| member.name != name)
+            || zoned.contains(&name)
+        {
+            return Err(usage(format!(
+                "invalid zone `{text}`; write NAME=ZONE once for each member, for example --zone {}=east",
+                members.first().map_or("n1", |member| &member.name)
+            )));
+        }
+        zoned.push(name);
+    }
     Ok(members)
 }
 

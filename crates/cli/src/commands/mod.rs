@@ -99,7 +99,7 @@ pub enum Command {
     #[command(
         after_long_help = "Examples:\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3\n  howdah init --scope main --install n1=admin@10.0.0.1 n2=admin@10.0.0.2 n3=admin@10.0.0.3\n  howdah init --scope main n1=10.0.0.1 n2=10.0.0.2 --witness w=10.0.0.3\n  howdah init --scope main --without-ca-key n1=db1.example.org n2=db2.example.org n3=db3.example.org"
     )]
-    Init(InitArgs),
+    Init(Box<InitArgs>),
     /// Run a test cluster of real PostgreSQL servers on this machine
     #[command(after_long_help = "Examples:\n  howdah demo\n  howdah demo --tour --profile fast")]
     Demo(DemoArgs),

@@ -139,7 +139,13 @@ pub(crate) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
         maximum_lag_on_failover_bytes: dcs.value("maximum_lag_on_failover"),
         primary_start_timeout_ms: millis(dcs.value("primary_start_timeout")),
         failover_delay: howdah_core::FailoverDelay { ms: millis(dcs.value("failover_delay")) },
-        failover_after: howdah_core::FailoverAfter { ms: failover_after(dcs).map(millis) },
+        failover_after: howdah_core::FailoverAfter {
+            ms: time_or_off(dcs, "failover_after", (howdah_core::FAILOVER_AFTER_MIN, HOUR))
+                .map(millis),
+        },
+        failback_after: howdah_core::cluster::settings::FailbackAfter {
+            ms: time_or_off(dcs, "failback_after", (FAILBACK_MIN, HOUR * 24 * 7)).map_or(0, millis),
+        },
         use_pg_rewind: postgresql.value("use_pg_rewind"),
         use_slots: postgresql.value("use_slots"),
         parameters: parameters::read(&postgresql.section("parameters")),
@@ -160,17 +166,20 @@ pub(crate) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
     settings
 }
 
+const HOUR: Duration = Duration::from_secs(3600);
+const FAILBACK_MIN: Duration = Duration::from_secs(10);
+
 /// Zero stands for `off`.
-fn failover_after(dcs: &Section<'_>) -> Option<Duration> {
-    const KEY: &str = "failover_after";
-    let text = dcs.get::<String>(KEY)?;
+fn time_or_off(
+    dcs: &Section<'_>,
+    key: &'static str,
+    (least, most): (Duration, Duration),
+) -> Option<Duration> {
+    let text = dcs.get::<String>(key)?;
     if ["off", "false", "no", "0"].contains(&text.trim().to_ascii_lowercase().as_str()) {
         return Some(Duration::ZERO);
     }
-    dcs.get_as(
-        KEY,
-        crate::schema::keys::Kind::Millis(millis(howdah_core::FAILOVER_AFTER_MIN), 3_600_000),
-    )
+    dcs.get_as(key, crate::schema::keys::Kind::Millis(millis(least), millis(most)))
 }
 
 fn check_settings(dcs: &Section<'_>, postgresql: &Section<'_>, settings: &Settings) {

@@ -55,6 +55,9 @@ pub(crate) fn document(settings: &Settings) -> Value {
     if let Some(ms) = settings.failover_after.ms {
         config["failover_after"] = if ms == 0 { json!("off") } else { seconds(ms) };
     }
+    if !settings.failback_after.is_off() {
+        config["failback_after"] = seconds(settings.failback_after.ms);
+    }
     if !settings.backup.is_empty() {
         config["backup"] = json!(settings.backup.0);
     }

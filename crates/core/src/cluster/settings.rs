@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::standby_cluster::StandbyCluster;
 use crate::cluster::sync::choose::{Mode, SyncPolicy};
-use crate::level::{V0_1_0, V0_3_0, Versioned, levels};
+use crate::level::{V0_1_0, V0_3_0, V0_6_0, Versioned, levels};
 use crate::timings::{FAILOVER_AFTER_MIN, Profile, Timings};
 
 /// The parameters that must not be lower on a standby than on the primary that wrote its WAL.
@@ -35,6 +35,8 @@ pub struct Settings {
     /// As it was configured; [`Settings::failover_after`] is the time that applies.
     #[serde(skip_serializing_if = "FailoverAfter::is_default")]
     pub failover_after: FailoverAfter,
+    #[serde(skip_serializing_if = "FailbackAfter::is_off")]
+    pub failback_after: FailbackAfter,
     /// If true, diverged data is rewound where possible; if false, it is always replaced by a copy.
     pub use_pg_rewind: bool,
     /// Each member has a replication slot.
@@ -60,7 +62,7 @@ pub struct Settings {
     pub standby_cluster: Option<StandbyCluster>,
 }
 
-levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay, failover_after, standby_cluster });
+levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay, failover_after, failback_after, standby_cluster });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverDelay {
@@ -99,6 +101,24 @@ impl FailoverAfter {
 impl Versioned for FailoverAfter {
     fn level(&self) -> u32 {
         if self.is_default() { V0_1_0 } else { V0_3_0 }
+    }
+}
+
+/// For how long a member with a higher priority must have been ready until the leader switches over to it; 0 means never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailbackAfter {
+    pub ms: u64,
+}
+
+impl FailbackAfter {
+    pub fn is_off(&self) -> bool {
+        self.ms == 0
+    }
+}
+
+impl Versioned for FailbackAfter {
+    fn level(&self) -> u32 {
+        if self.is_off() { V0_1_0 } else { V0_6_0 }
     }
 }
 
@@ -146,6 +166,7 @@ impl Default for Settings {
             primary_start_timeout_ms: START_TIMEOUT_MS,
             failover_delay: FailoverDelay::default(),
             failover_after: FailoverAfter::default(),
+            failback_after: FailbackAfter::default(),
             use_pg_rewind: true,
             use_slots: true,
             parameters: BTreeMap::new(),

@@ -65,6 +65,8 @@ pub enum Precondition {
     Fitness,
     /// Not a condition: names the settings that have other values on a candidate.
     SameSettings,
+    /// Not a condition: names the member that takes the lead back.
+    Failback,
 }
 
 /// What a check found.
@@ -107,6 +109,10 @@ pub enum CheckDetail {
         names: Vec<String>,
     },
     OtherSettings(SettingDifferences),
+    Failback {
+        member: MemberName,
+        after_ms: u64,
+    },
 }
 
 /// What an unplanned change of leader may lose.

@@ -37,6 +37,20 @@ impl ClusterView<'_> {
         Some(check(Precondition::SameSettings, found, None))
     }
 
+    /// Tells the operator that a switchover to this candidate will be undone.
+    pub(super) fn failback_check(&self, candidate: &MemberName) -> Option<Check> {
+        let state = self.state;
+        if state.settings.failback_after.is_off() {
+            return None;
+        }
+        let preferred = state.members.keys().filter(|name| state.is_preferred_to(name, candidate));
+        let member = preferred
+            .max_by_key(|name| (state.priority(name), Some(*name) == self.leader()))?
+            .clone();
+        let found = CheckDetail::Failback { member, after_ms: state.settings.failback_after.ms };
+        Some(Check { precondition: Precondition::Failback, unmet: None, found })
+    }
+
     /// Whether the member's fitness is unknown, because its server or its agent has just started.
     pub(crate) fn has_unchecked_databases(&self, member: &MemberName) -> bool {
         self.recent_status(member).is_some_and(|status| status.facts.has_unchecked_databases)

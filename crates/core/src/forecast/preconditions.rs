@@ -84,6 +84,7 @@ impl ClusterView<'_> {
                 checks.extend(self.pause());
                 checks.extend(self.check_if_unmet(Requirement::HasExtensions, name));
                 checks.extend(self.fitness_for_switchover(name));
+                checks.extend(self.failback_check(name));
             }
             None => {
                 let unmet = Some(OperationError::NoCandidate);

@@ -232,6 +232,13 @@ impl Change {
                 let from = self.from.clone().unwrap_or_default();
                 format!("{from} stopped at {shutdown_lsn} and switched over to {}", self.to)
             }
+            ChangeReason::Failback => {
+                let from = self.from.clone().unwrap_or_default();
+                format!(
+                    "{from} switched over, because {} has the higher failover_priority",
+                    self.to
+                )
+            }
             ChangeReason::Restore { position } => {
                 format!("it restored a backup to {}", position.lsn)
             }

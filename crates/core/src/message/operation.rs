@@ -437,6 +437,7 @@ impl Display for Precondition {
             Self::UnloggedTables => "unlogged tables",
             Self::Fitness => "fitness to lead",
             Self::SameSettings => "settings",
+            Self::Failback => "failback",
             Self::Candidate(requirement) => match requirement {
                 Requirement::IsMember => "the candidate is a member",
                 Requirement::IsNotLeader => "the candidate is not the leader",
@@ -526,6 +527,11 @@ impl Display for CheckDetail {
                     write!(f, " ({})", crate::text::plain(&names.join(", ")))
                 }
             }
+            Self::Failback { member, after_ms } => write!(
+                f,
+                "{member} takes over again after {}; to prevent this, change failover_priority or failback_after",
+                super::duration(std::time::Duration::from_millis(*after_ms))
+            ),
             Self::OtherSettings(differences) => {
                 let standby = &differences.standby;
                 let remedy = differences.remedy();

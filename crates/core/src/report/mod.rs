@@ -2,10 +2,12 @@
 
 mod cluster;
 mod diagnosis;
+mod failback;
 pub mod overview;
 mod prospect;
 mod summary;
 
 pub use cluster::{ClusterReport, ScheduledOperation, Synchrony};
 pub use diagnosis::{AppliedLog, ProblemReport, different_states};
+pub use failback::FailbackWatch;
 pub use summary::{Level, Situation, Summary};

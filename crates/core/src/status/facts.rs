@@ -90,6 +90,27 @@ pub struct MemberFacts {
     /// For each member whose PostgreSQL it has tried to reach: why that has failed, if it has.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tried_servers: BTreeMap<MemberName, Option<Diagnostic>>,
+    /// Only on a leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failback: Option<Failback>,
+}
+
+/// A member that has a higher `failover_priority` than the leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failback {
+    pub member: MemberName,
+    pub stage: FailbackStage,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailbackStage {
+    /// It has been ready for long, but `failback_after` is off.
+    LeftToOperator,
+    /// The text says for what it waits.
+    Blocked(String),
+    /// It takes over at this time if it stays ready.
+    Until(WallTime),
+    Due,
 }
 
 /// The file that `apply_file` names, as this member has read it last.

@@ -171,6 +171,13 @@ pub async fn checked(
         pending_members: Vec::new(),
     };
     response.warnings.extend(strict_warning(&state, &edited.settings));
+    if state.settings.failback_after.is_off()
+        && !edited.settings.failback_after.is_off()
+        && node.with_view(has_unlogged_tables)
+    {
+        let warning = "failback_after changes the leader without an operator, which empties the unlogged tables";
+        response.warnings.push(warning.to_owned());
+    }
     let mut keys = changes.iter().map(|change| change.key.as_str()).collect::<Vec<_>>().join(", ");
     clip(&mut keys);
     let settings = edited.settings;
@@ -258,4 +265,9 @@ async fn until_in_force(node: &NodeHandle, version: u64) -> Vec<String> {
             view.state.members.keys().filter(|name| has_version(view, name) != Some(true));
         pending.map(ToString::to_string).collect()
     })
+}
+
+fn has_unlogged_tables(view: &howdah_core::status::ClusterView<'_>) -> bool {
+    let lost = view.left_behind([]);
+    lost.iter().any(|lost| matches!(lost, howdah_core::status::LeftBehind::Unlogged(_)))
 }

@@ -38,7 +38,7 @@ impl From<Progress> for control::Progress {
 }
 
 /// The checks that clients look for: each with its code, and with the name by which members before version 0.6.0 identify it.
-const COSTS: [(Precondition, &str, &str); 8] = [
+const COSTS: [(Precondition, &str, &str); 9] = [
     (Precondition::LogicalSlots, "logical_slots", "logical slots"),
     (Precondition::SlotCopies, "slot_copies", "copies of logical slots"),
     (Precondition::PhysicalSlots, "physical_slots", "physical slots"),
@@ -47,6 +47,7 @@ const COSTS: [(Precondition, &str, &str); 8] = [
     (Precondition::RunningWork, "running_work", "work in progress"),
     (Precondition::Fitness, "fitness", "fitness to lead"),
     (Precondition::SameSettings, "settings", "settings"),
+    (Precondition::Failback, "failback", "failback"),
 ];
 
 impl From<&Check> for control::Check {

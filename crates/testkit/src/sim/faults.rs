@@ -63,6 +63,7 @@ impl Sim {
     pub(super) fn fault(&mut self) {
         self.change_settings();
         self.change_tags();
+        self.fail_back();
         self.change_membership();
         self.make_mistakes();
         self.request_restores();

@@ -114,6 +114,7 @@ pub struct Sim {
     /// The source, if the cluster begins as a standby cluster.
     foreign: Option<standby_cluster::Foreign>,
     begins_sequences: bool,
+    failback: Option<howdah_core::report::FailbackWatch>,
     interruptions: interruptions::Interruptions,
     evidence: checks::evidence::Evidence,
     lasting: lasting::Lasting,
@@ -173,6 +174,7 @@ impl Sim {
             stores: people::stores::Stores::default(),
             foreign: None,
             begins_sequences: false,
+            failback: None,
             interruptions: interruptions::Interruptions::default(),
             evidence: checks::evidence::Evidence::default(),
             lasting: lasting::Lasting::default(),

@@ -97,10 +97,13 @@ fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg, tail: &str) 
         data_dir: &args.data_dir,
         tail,
     };
+    let zone = args.zone.iter().find_map(|text| text.strip_prefix(&member.name)?.strip_prefix('='));
+    let tags =
+        zone.map(|zone| format!("tags:\n  zone: {}\n", yaml_text(zone.trim()))).unwrap_or_default();
     if member.is_witness {
-        return file.yaml_of_witness();
+        return file.yaml_of_witness() + &tags;
     }
-    file.yaml() + &from_backup(args).unwrap_or_default()
+    file.yaml() + &from_backup(args).unwrap_or_default() + &tags
 }
 
 /// The section `backup`.
@@ -180,7 +183,7 @@ mod tests {
     fn args(words: &str) -> InitArgs {
         let words = ["howdah", "init"].into_iter().chain(words.split_whitespace());
         match Cli::try_parse_from(words).unwrap().command {
-            Command::Init(args) => args,
+            Command::Init(args) => *args,
             other => panic!("{other:?}"),
         }
     }

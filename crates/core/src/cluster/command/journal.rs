@@ -179,8 +179,8 @@ fn cause_in_log(outage: &Outage, changes: &[&Change]) -> Option<OutageCause> {
     let is_repair =
         outage.cause != OutageCause::ServerStopped && outage.steps.iter().any(is_late_request);
     match changes.first()?.reason {
-        ChangeReason::Switchover { .. } if is_repair => None,
-        ChangeReason::Switchover { .. } => Some(OutageCause::Switchover),
+        ChangeReason::Switchover { .. } | ChangeReason::Failback if is_repair => None,
+        ChangeReason::Switchover { .. } | ChangeReason::Failback => Some(OutageCause::Switchover),
         ChangeReason::Election { opened: OpenReason::Operator, .. } if is_repair => None,
         ChangeReason::Election { opened: OpenReason::Operator, .. } => {
             Some(OutageCause::FailoverRequested)

@@ -147,7 +147,11 @@ impl Apply for TransferLease {
             return Err(Rejection::Behind { to, reached, wanted });
         }
         verdict.chosen = true;
-        let reason = ChangeReason::Switchover { shutdown_lsn };
+        let mut reason = ChangeReason::Switchover { shutdown_lsn };
+        // Only a cluster at feature level 6 can have this setting.
+        if !state.settings.failback_after.is_off() && state.is_preferred_to(&to, &from) {
+            reason = ChangeReason::Failback;
+        }
         let mut change = change_of(state, ChangeKind::Switchover, &to, at, reason);
         change.former_wal_lsn = shutdown_lsn;
         change.verdicts.push(verdict);

@@ -287,6 +287,17 @@ impl ClusterState {
         self.restrictions(member).permit_leading() && self.site_may_lead(member)
     }
 
+    /// Whether `member` should lead rather than `other`.
+    pub fn is_preferred_to(&self, member: &MemberName, other: &MemberName) -> bool {
+        self.priority(member) > self.priority(other)
+            && self.may_lead(member)
+            && self.are_at_same_site(member, other)
+    }
+
+    pub fn priority(&self, name: &MemberName) -> Option<i32> {
+        Some(self.members.get(name)?.tags.failover_priority)
+    }
+
     /// Whether commits on `leader` may wait for this member (rule T3).
     pub fn may_confirm_for(&self, leader: &MemberName, standby: &MemberName) -> bool {
         self.members

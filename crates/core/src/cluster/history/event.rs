@@ -327,6 +327,8 @@ pub enum ChangeReason {
     Switchover {
         shutdown_lsn: Lsn,
     },
+    /// A switchover to a member with a higher priority, while `failback_after` is set.
+    Failback,
     Reclaimed,
     Restore {
         position: Position,

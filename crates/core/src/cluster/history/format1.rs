@@ -136,7 +136,8 @@ impl Change {
                 let from = self.from.clone().unwrap_or_default();
                 format!("{from} stopped at {shutdown_lsn} and handed over to {}", self.to)
             }
-            ChangeReason::Restore { .. }
+            ChangeReason::Failback
+            | ChangeReason::Restore { .. }
             | ChangeReason::Upgrade { .. }
             | ChangeReason::Undo { .. } => self.reason_text(),
             ChangeReason::Reclaimed => reclaimed(self.epoch, &self.to),

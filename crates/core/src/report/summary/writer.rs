@@ -10,7 +10,7 @@ use crate::ids::{MemberName, WallTime};
 use crate::member::reason::Reason;
 use crate::message::{ProblemCode, duration, joined, sentence};
 use crate::report::{ClusterReport, ProblemReport, Situation, Summary};
-use crate::status::{ClusterView, MemberReport, MemberState, NotWritable};
+use crate::status::{ClusterView, FailbackStage, MemberReport, MemberState, NotWritable};
 use crate::text::plain;
 
 const NO_WRITES: &str = "Not accepting writes";
@@ -46,6 +46,7 @@ pub(crate) fn summary(
         details.extend(writer.further_errors(*situation == Situation::Paused));
     }
     details.extend(writer.read_only_databases());
+    details.extend(writer.failback());
     details.extend(crate::message::sites::lags(view));
     Summary {
         state: situation.name().to_owned(),
@@ -207,6 +208,19 @@ impl Writer<'_> {
         Some(format!(
             "These databases refuse writes, because they have default_transaction_read_only: {names}."
         ))
+    }
+
+    fn failback(&self) -> Option<String> {
+        let failback = self.view.recent_status(self.view.leader()?)?.facts.failback.as_ref()?;
+        let outlook = match &failback.stage {
+            FailbackStage::LeftToOperator => return None,
+            FailbackStage::Blocked(why) => format!("but cannot take over yet: {why}"),
+            FailbackStage::Until(at) => {
+                format!("and takes over in {}", duration(at.since(self.now)))
+            }
+            FailbackStage::Due => "and takes over now".to_owned(),
+        };
+        Some(format!("{} has a higher priority, {outlook}.", failback.member))
     }
 
     fn leader(&self) -> MemberName {

@@ -346,6 +346,9 @@ pub enum Problem {
     DefaultMemory {
         memory_mb: u64,
     },
+    PreferredMemberWaits {
+        member: MemberName,
+    },
     TokenExpires {
         name: String,
         on: String,

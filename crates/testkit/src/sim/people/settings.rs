@@ -1,8 +1,10 @@
 //! An operator who changes the cluster-wide settings or the tags during the faults.
 
 use howdah_core::cluster::Unfit;
-use howdah_core::cluster::command::ChangeSettings;
+use howdah_core::cluster::command::{ChangeSettings, RequestSwitchover};
 use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::report::FailbackWatch;
+use howdah_core::status::{Failback, FailbackStage};
 use howdah_core::{Settings, WallTime};
 
 use crate::sim::Sim;
@@ -74,5 +76,34 @@ impl Sim {
         let keys =
             format!("ttl {ttl_ms}, {synchronous_mode} {count}, strict {synchronous_mode_strict}");
         ChangeSettings { seen, settings, keys, by, at: WallTime(0) }
+    }
+}
+
+impl Sim {
+    /// Gives the last member a higher priority. With `failback_after`, each leader then switches over to it, as its agent would.
+    #[must_use]
+    pub fn with_preferred_member(mut self) -> Self {
+        self.failback = Some(FailbackWatch::default());
+        self
+    }
+
+    pub(crate) fn fail_back(&mut self) {
+        let (Some(mut watch), Some(preferred)) =
+            (self.failback.clone(), self.names.last().cloned())
+        else {
+            return;
+        };
+        if self.state.priority(&preferred) == Some(1) {
+            self.tag(&preferred, |tags| tags.failover_priority = 2);
+        }
+        let Some(from) = self.state.first_upstream().cloned() else { return };
+        let seen =
+            self.with_view(&from, |view| (watch.observe(view, WallTime(0)), view.state.epoch()));
+        if let Some((Some(Failback { member: to, stage: FailbackStage::Due }), epoch)) = seen {
+            let command = RequestSwitchover { epoch, from: from.clone(), to, at: WallTime(0) };
+            self.propose(&from, None, command.into());
+            watch = FailbackWatch::default();
+        }
+        self.failback = Some(watch);
     }
 }

@@ -47,6 +47,12 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "if that memory is meant for one server alone, run `howdah edit-config {values}`; with the chart, \
              set these in `settings.postgresql.parameters`"
         }
+        /// Only `howdah doctor` reports this, when the member has been ready for an hour. See
+        /// [Two data centers](two-data-centers.md#return-to-the-preferred-data-center).
+        PreferredMemberWaits = "preferred_member_waits", Advice, [PerCluster], Problem::PreferredMemberWaits { member: preferred } => {
+            "{preferred} has a higher failover_priority than the leader, and is ready to take over",
+            "run `howdah switchover --candidate {preferred}`; to let the cluster do so, run `howdah edit-config -s failback_after=5min`"
+        }
         /// `howdah doctor` checks the file on its own machine. With an error, Howdah does not start or reload.
         ConfigurationError = "configuration_error", Error, [PerMember],
         Problem::Configuration { is_error: true, what: message, remedy } => {
