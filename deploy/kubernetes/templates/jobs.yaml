@@ -60,6 +60,9 @@ rules:
   - { apiGroups: [""], resources: [pods], verbs: [get], resourceNames: {{ include "howdah.possiblePods" . }} }
   # For larger volumes. The pods remain.
   - { apiGroups: [apps], resources: [statefulsets], verbs: [get, delete], resourceNames: {{ include "howdah.statefulSets" . }} }
+  {{- $claims := list }}
+  {{- range $release.volumes }}{{ $claims = concat $claims .claims }}{{ end }}
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get], resourceNames: {{ toJson $claims }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
