@@ -17,7 +17,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Stdio};
 use std::time::Instant;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use nix::sched::{CloneFlags, setns};
 
 use super::Shell;
@@ -132,14 +132,20 @@ fn scenarios() -> Result<()> {
     let kubernetes = Kubernetes::start(&shell, &images)?;
     let (runtime, mut shared) = (tokio::runtime::Runtime::new()?, None);
     let wanted = std::env::var("SCENARIOS").unwrap_or(SHORT.to_owned());
+    let mut failed = Vec::new();
     for scenario in if wanted == "all" { ALL } else { &wanted }.split(',') {
         let began = Instant::now();
         if let Err(why) = runtime.block_on(Box::pin(run(&shell, scenario, &mut shared))) {
             let state = "kubectl get pods -o wide -L howdah/role; kubectl events | tail -n 20";
-            bail!("{scenario}: {why:#}\n{}", shell.run(state).unwrap_or_default());
+            println!("{scenario} has failed: {why:#}\n{}", shell.run(state).unwrap_or_default());
+            failed.push(scenario);
+            shared = None;
+            shell.run("helm list -q | xargs -r helm uninstall --wait; kubectl delete pods,jobs,secrets,pvc --all --timeout 2m")?;
+            continue;
         }
         println!("{scenario} has passed in {} s", began.elapsed().as_secs());
     }
     drop(kubernetes);
+    ensure!(failed.is_empty(), "these scenarios have failed: {failed:?}");
     shell.passed()
 }
