@@ -74,7 +74,12 @@ fn commands_are_accepted() {
 /// Creates the files that the example names in `dir`, and returns the example with these paths.
 fn with_files(text: &str, dir: &Path) -> String {
     let words = text.split([' ', ',', '\n']);
-    for name in words.filter_map(|it| it.strip_prefix("/etc/howdah/")).chain(["app.password"]) {
+    let passwords = text
+        .split("password_file: ")
+        .skip(1)
+        .filter_map(|rest| rest.split([' ', ',', '\n']).next());
+    let relative = passwords.filter(|name| !name.starts_with('/'));
+    for name in words.filter_map(|it| it.strip_prefix("/etc/howdah/")).chain(relative) {
         let path = dir.join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "q8Zr3Lw0Vn5Tb7Xk2Hd9Fm4Js6Pc1Ya0").unwrap();
@@ -93,10 +98,6 @@ fn read_configuration(text: &str, dir: &Path) -> Result<(), String> {
         Sources { files: texts.iter().map(file).collect(), named: path, ..Sources::default() }
     };
     if has("members") || has("databases") {
-        for name in ["shop", "web", "reports", "billing"] {
-            std::fs::write(dir.join(format!("{name}.password")), "secret")
-                .map_err(|why| why.to_string())?;
-        }
         return Desired::read(&document, dir).map(drop).map_err(|error| error.to_string());
     }
     let result = if has("scope") && !has("postgresql") {

@@ -48,14 +48,15 @@ async fn the_leader_returns_to_the_preferred_zone() -> Result<()> {
     cluster.wait_for_voters().await?;
     near_member_leads(&cluster).await?;
     let old = settle(&cluster).await?;
-    cluster.members[old].psql_as_client("postgres", "CREATE TABLE moved AS SELECT 1")?;
+    cluster.make_table().await?;
     let warning = cluster.howdah(&["switchover", "--candidate", "n3", "--dry-run"])?;
     ensure!(warning.contains("takes over again after 10 s"), "{warning}");
 
     cluster.members[..2].iter_mut().for_each(howdah_tests::Member::kill_processes);
     ensure!(cluster.other_leader(old).await? >= 2);
     let (pgbouncer, _proxy) = Pgbouncer::with_proxy(&cluster, 0).await?.context("no PgBouncer")?;
-    let mut write = cluster.members[0].client_command("postgres", "INSERT INTO moved VALUES (1)");
+    let mut write =
+        cluster.members[0].client_command("postgres", "INSERT INTO t SELECT count(*) FROM t");
     write.args([
         "-d",
         &format!("host=127.0.0.1 port={} user=tester dbname=postgres", pgbouncer.port),
