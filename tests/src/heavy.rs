@@ -16,7 +16,7 @@ use crate::{Cluster, Disks, Options, backups, wait_for};
 const FSYNC_DELAY: Duration = Duration::from_millis(3);
 
 /// 1,000 ordinary tables, 500 unlogged ones, and 500 partitions.
-const TABLES: &str = "DO $$ BEGIN
+pub const TABLES: &str = "DO $$ BEGIN
     CREATE TABLE events (id int) PARTITION BY LIST (id);
     FOR i IN 1..500 LOOP
         EXECUTE format('CREATE TABLE events_%1$s PARTITION OF events FOR VALUES IN (%1$s);

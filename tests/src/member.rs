@@ -392,9 +392,11 @@ impl Member {
 
     /// Returns the command that [`Self::psql`] runs, without running it.
     pub fn psql_command(&self, sql: &str) -> Command {
-        let mut sockets = self.data.clone().into_os_string();
-        sockets.push(".sock");
-        self.test_env.psql_command(sockets, self.pg_port, sql)
+        self.test_env.psql_command(self.socket_dir(), self.pg_port, sql)
+    }
+
+    pub fn socket_dir(&self) -> PathBuf {
+        self.data.with_added_extension("sock")
     }
 }
 

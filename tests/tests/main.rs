@@ -22,6 +22,7 @@ mod heavy;
 mod init;
 mod interrupted_agents;
 mod members;
+mod migrate;
 mod monitoring;
 mod operator;
 mod ordinary;

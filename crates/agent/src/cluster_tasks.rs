@@ -12,6 +12,7 @@ pub(crate) fn start(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>
     node.tasks.spawn("scheduled operations", node.clone(), scheduler::run);
     keep_in_force(node, postgres.clone());
     if let Some(postgres) = postgres {
+        node.tasks.spawn("migrations", (node.clone(), postgres.clone()), howdah_migration::run);
         node.tasks.spawn("failback", node.clone(), scheduler::run_failbacks);
         node.tasks.spawn("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
     }

@@ -12,6 +12,11 @@ pub async fn run(context: &Context, objects: &Objects, dry_run: bool) -> TaskRes
         return Err(Diagnostic(format!("roles and databases cannot be changed now: {why}")));
     }
     let config = context.node.configured();
-    let changes = provision(&context.postgres, objects, &config.own_roles(), dry_run).await;
+    // A migration creates its database itself, and the rights of the file follow afterwards.
+    let mut objects = objects.clone();
+    for (database, _) in context.node.state().running_migrations() {
+        objects.databases.remove(database);
+    }
+    let changes = provision(&context.postgres, &objects, &config.own_roles(), dry_run).await;
     changes.map_err(|why| Diagnostic(why.to_string()))
 }

@@ -72,6 +72,7 @@ const USES: &str = "
     Recover: `recover`
     Restore: `restore`
     Upgrade: `upgrade`
+    Migrate: `migrate`
     Promote: `promote`
     BackupKey: `backup key`
     CreateToken: `token create`

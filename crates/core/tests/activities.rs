@@ -27,7 +27,7 @@ Each section names an activity, and the requests that it refuses or that end it.
 preconditions still apply. `--dry-run` gives the same answer as the command. No activity refuses `howdah failover`.
 ";
 
-const REQUESTS: [(ActivityRequest, &str); 21] = [
+const REQUESTS: [(ActivityRequest, &str); 22] = [
     (Restore, "`restore`"),
     (Upgrade, "`upgrade`"),
     (Undo, "`upgrade --undo`"),
@@ -45,6 +45,7 @@ const REQUESTS: [(ActivityRequest, &str); 21] = [
     (KeeperRemoval, "`member remove` of a keeper"),
     (Fence, "`fence`, `unfence`"),
     (Lease, "elections"),
+    (Migrate, "`migrate`"),
     (Reinit, "`reinit`"),
     (Drill, "`drill`"),
     (Provision, "changes of roles and passwords"),
@@ -58,7 +59,9 @@ fn activities() -> Vec<(Activity, Sim)> {
     let mut upgraded = crate::upgrades::upgrade(Mode::Quorum);
     upgraded.end_upgrade().unwrap();
     let mut all = vec![Sim::settled(of_standby_cluster(quorum), "n1 n2 n3 n4").unwrap()];
-    for request in [Pause, Switchover, Restart, Apply, Removal, Backup, Restore, Upgrade, Undo] {
+    for request in
+        [Pause, Switchover, Restart, Apply, Removal, Backup, Restore, Upgrade, Undo, Migrate]
+    {
         for mut sim in [plain.clone(), upgraded.clone()] {
             all.extend(sim.request(request).unwrap().then_some(sim));
         }

@@ -9,6 +9,7 @@ mod failback;
 mod fault_injection;
 mod fitness;
 mod golden;
+mod migration;
 mod monitoring;
 mod problems;
 mod procedures;

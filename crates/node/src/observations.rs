@@ -27,6 +27,7 @@ pub struct Observations {
     pub file: Mutex<Option<FileFacts>>,
     /// See `MemberFacts::tried_servers`.
     pub tried_servers: Mutex<BTreeMap<MemberName, Option<howdah_core::text::Diagnostic>>>,
+    pub migrations: Mutex<BTreeMap<String, howdah_core::status::MigrationProgress>>,
     pub failback: Mutex<Option<howdah_core::status::Failback>>,
     /// The zone of its node in Kubernetes. It is empty if the node has none, and `None` while this is unknown.
     pub zone: Mutex<Option<String>>,

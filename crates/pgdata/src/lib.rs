@@ -12,6 +12,7 @@ pub mod create;
 pub mod data;
 pub mod failpoint;
 pub mod files;
+pub mod foreign;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod hooks;

@@ -71,6 +71,8 @@ pub struct Tool {
     keeps_environment: bool,
     is_urgent: bool,
     stall_limit: Option<stall::Limit>,
+    stdin: Option<Stdio>,
+    stdout: Option<Stdio>,
 }
 
 /// Kills a process group when it is dropped. pg_basebackup streams WAL in a child process, which would otherwise continue.
@@ -102,6 +104,8 @@ impl Tool {
             keeps_environment: false,
             is_urgent: false,
             stall_limit: None,
+            stdin: None,
+            stdout: None,
         }
     }
 
@@ -185,6 +189,23 @@ impl Tool {
         Err(ToolError::Failed { program, status: finished.status, message: finished.message })
     }
 
+    /// Runs both programs, and passes the standard output of this one to `reader`. Fails if either fails.
+    pub async fn pipe_to(mut self, mut reader: Self) -> Result<(), ToolError> {
+        let program = self.program.clone();
+        let (output, input) =
+            std::io::pipe().map_err(|source| ToolError::Spawn { program, source })?;
+        (self.stdout, reader.stdin) = (Some(input.into()), Some(output.into()));
+        match tokio::join!(self.run(|_| ()), reader.run(|_| ())) {
+            // If the reader ends first, the writer fails without a cause of its own.
+            (Err(ToolError::Failed { message, .. }), Err(why))
+                if message.is_empty() || message.contains("Broken pipe") =>
+            {
+                Err(why)
+            }
+            (written, read) => written.and(read).map(drop),
+        }
+    }
+
     /// Runs the program with the output of this process. Programs that it starts in the background can continue.
     pub async fn status(self) -> std::io::Result<ExitStatus> {
         let mut child = self.command().spawn()?;
@@ -201,7 +222,7 @@ impl Tool {
     }
 
     fn blocking_command(self) -> std::process::Command {
-        let Self { program, args, envs, dir, user, keeps_environment, is_urgent, .. } = self;
+        let Self { program, args, envs, dir, user, keeps_environment, is_urgent, stdin, .. } = self;
         let mut command = std::process::Command::new(&program);
         if let Some(user) = user
             && Uid::effective().is_root()
@@ -222,7 +243,7 @@ impl Tool {
                 command.env_remove(&name);
             }
         }
-        command.args(&args).envs(envs).stdin(Stdio::null());
+        command.args(&args).envs(envs).stdin(stdin.unwrap_or_else(Stdio::null));
         if let Some(dir) = dir {
             command.current_dir(dir);
         }
@@ -264,13 +285,16 @@ impl Tool {
     ) -> Result<Finished, ToolError> {
         let program = self.program.clone();
         let stall_limit = self.stall_limit.take();
+        let stdout = self.stdout.take().unwrap_or_else(Stdio::piped);
         let mut command = self.command();
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdout(stdout).stderr(Stdio::piped());
         let mut child = command
             .spawn()
             .map_err(|source| ToolError::Spawn { program: program.clone(), source })?;
+        // It has ends of pipes, which only the program may keep open.
+        drop(command);
         let mut group = Group::of(&child);
-        let stdout = child.stdout.take().expect("stdout is a pipe");
+        let stdout = child.stdout.take();
         let stderr = child.stderr.take().expect("stderr is a pipe");
         let mut tail = Vec::new();
         let mut on_line = |text: &str| {
@@ -281,6 +305,7 @@ impl Tool {
             tail.push(text.to_owned());
         };
         let read_stdout = async {
+            let Some(stdout) = stdout else { return Ok(String::new()) };
             match out {
                 Some(out) => {
                     read_lines(stdout, MAX_STDOUT as usize, out).await.map(|()| String::new())

@@ -13,6 +13,7 @@ pub mod files;
 pub mod foreign;
 pub mod identity;
 mod key_pair;
+pub mod other_ca;
 mod pem;
 pub mod renewal;
 pub mod text;

@@ -13,6 +13,7 @@ mod certificate;
 mod cluster_status;
 mod conf_text;
 mod config;
+mod conninfo;
 mod control_data;
 mod data_files;
 mod decide;
@@ -39,6 +40,7 @@ pub use certificate::certificate;
 pub use cluster_status::cluster_status;
 pub use conf_text::conf_text;
 pub use config::config;
+pub use conninfo::conninfo;
 pub use control_data::control_data;
 pub use data_files::data_files;
 pub use decide::decide;
@@ -60,12 +62,13 @@ pub use wal_pages::wal_pages;
 /// The name of a target, and its function.
 pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-pub const TARGETS: [Target; 23] = [
+pub const TARGETS: [Target; 24] = [
     ("apply", apply),
     ("beats", beats),
     ("certificate", certificate),
     ("conf_text", conf_text),
     ("config", config),
+    ("conninfo", conninfo),
     ("control_data", control_data),
     ("data_files", data_files),
     ("decide", decide),

@@ -158,6 +158,7 @@ tests!(
     certificate,
     conf_text,
     config,
+    conninfo,
     control_data,
     data_files,
     decide,

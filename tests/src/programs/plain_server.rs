@@ -1,7 +1,7 @@
 //! A PostgreSQL server without Howdah. As on Debian, its configuration is outside the data directory.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -47,7 +47,17 @@ impl PlainServer {
 
     /// Starts a primary with [`roles_and_table`].
     pub fn primary(cluster: &Cluster, parameters: &str) -> Result<Self> {
-        let server = Self::configure(cluster, 7, parameters)?;
+        let server = Self::of_version(cluster, &cluster.test_env.bin_dir, parameters)?;
+        server.psql(&roles_and_table())?;
+        // No server of Howdah could start with this setting.
+        server.psql("ALTER SYSTEM SET shared_preload_libraries = missing")?;
+        Ok(server)
+    }
+
+    /// Starts an empty primary with these programs.
+    pub fn of_version(cluster: &Cluster, bin_dir: &Path, parameters: &str) -> Result<Self> {
+        let mut server = Self::configure(cluster, 7, parameters)?;
+        server.test_env.bin_dir = bin_dir.to_owned();
         let data = server.dir.join("data");
         printed(
             server
@@ -60,9 +70,6 @@ impl PlainServer {
             fs::remove_file(data.join(name))?;
         }
         server.pg_ctl(&["start"])?;
-        server.psql(&roles_and_table())?;
-        // No server of Howdah could start with this setting.
-        server.psql("ALTER SYSTEM SET shared_preload_libraries = missing")?;
         Ok(server)
     }
 

@@ -151,6 +151,7 @@ impl ControlLoop {
                     .state()
                     .has_recorded(&context.node.me, &postgres.checks.findings.borrow()),
             failback: context.node.observations.failback.lock().clone(),
+            migrations: context.node.observations.migrations.lock().clone(),
             tried_servers: context.node.observations.tried_servers.lock().clone(),
         }
     }

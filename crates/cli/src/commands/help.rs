@@ -13,7 +13,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("Backups and repairs", "backup restore failover reinit recover promote adopt"),
     ("Maintenance", "member upgrade drill pause resume fence unfence flush"),
     ("Access", "pki token rotate-passwords"),
-    ("Installation", "demo init import run proxy ready haproxy pgbouncer chart"),
+    ("Installation", "demo init import migrate run proxy ready haproxy pgbouncer chart"),
     ("This program", "version completions man help"),
 ];
 

@@ -24,6 +24,7 @@ mod import;
 pub(crate) mod init;
 mod list;
 pub(crate) mod member;
+mod migrate;
 mod pause;
 pub(crate) mod pki;
 mod procedure;
@@ -174,6 +175,11 @@ pub enum Command {
         after_long_help = "Examples:\n  howdah upgrade --to 18 --dry-run\n  howdah upgrade --to 18\n  howdah upgrade --finish\n  howdah upgrade --undo"
     )]
     Upgrade(upgrade::UpgradeArgs),
+    /// Move a database in from RDS or any other PostgreSQL, with a pause of seconds
+    #[command(
+        after_long_help = "Examples:\n  howdah migrate postgres://admin@old.example.org/shop --dry-run\n  howdah migrate postgres://admin@old.example.org/shop\n  howdah migrate --finish shop\n  howdah migrate --cancel shop"
+    )]
+    Migrate(migrate::MigrateArgs),
     /// Cancel a scheduled switchover, or scheduled restarts
     #[command(after_long_help = "Examples:\n  howdah flush switchover\n  howdah flush restart n2")]
     Flush(schedule::FlushArgs),
@@ -311,6 +317,7 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Import(args) => import::run(&args),
         Command::Restart(args) => block_on(restart::run(&global, &args)),
         Command::Upgrade(args) => block_on(upgrade::run(&global, &args)),
+        Command::Migrate(args) => block_on(migrate::run(&global, &args)),
         Command::Flush(args) => block_on(schedule::flush(&global, &args)),
         Command::Reload(args) => block_on(reload::run(&global, &args)),
         Command::Pause(_) => block_on(pause::run(&global, true)),

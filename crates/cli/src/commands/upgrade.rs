@@ -37,7 +37,7 @@ pub struct UpgradeArgs {
     pub yes: bool,
 }
 
-fn pause(text: &str) -> Result<Duration, &'static str> {
+pub(super) fn pause(text: &str) -> Result<Duration, &'static str> {
     howdah_config::parse_duration(text)
         .filter(|duration| duration.as_secs() > 0)
         .ok_or("write at least one second, such as 90s or 3min")

@@ -9,6 +9,7 @@ pub mod election;
 pub mod history;
 pub mod lineage;
 pub mod membership;
+pub mod migration;
 pub mod operation;
 pub mod peer;
 pub mod record;

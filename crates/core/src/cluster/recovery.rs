@@ -358,6 +358,7 @@ impl ClusterState {
             schedule: new.schedule,
             sequence: new.sequence,
             applying: new.applying,
+            migrations: new.migrations,
             pause_wanted: new.pause_wanted,
             fenced: new.fenced,
             requested: new.requested,

@@ -152,6 +152,9 @@ pub struct ClusterState {
     /// The `howdah apply` that is in progress, or else the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub applying: Option<Applying>,
+    /// By the names of the databases.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrations: BTreeMap<String, super::migration::Migration>,
     #[serde(skip_serializing_if = "Backups::is_unused")]
     pub backups: Backups,
     #[serde(skip_serializing_if = "Upgrades::is_unused")]

@@ -17,6 +17,7 @@ impl Display for Activity {
             Self::KeepsOldData(keeper) => write!(f, "the old data on {keeper}"),
             Self::Apply => f.write_str("`howdah apply`"),
             Self::Removal(member) => write!(f, "the removal of {member}"),
+            Self::Migration(database) => write!(f, "the migration of {database}"),
         }
     }
 }
@@ -61,6 +62,9 @@ impl Activity {
                 "Apply",
                 "If the member that carries it out is lost or removed, another one continues.",
             ),
+            Self::Migration(_) => {
+                ("Migration", "After an election, the tables are compared again.")
+            }
             Self::Removal(_) => {
                 ("Removal of a member", "It also completes if that member is lost.")
             }
@@ -71,6 +75,7 @@ impl Activity {
 impl Display for Conflict {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str(match self {
+            Self::LosesSubscription => "the subscription could not continue with other data",
             Self::NoPrimary => "there is no primary",
             Self::ServersStayStopped => "all servers must stay stopped until the data is replaced",
             Self::DisturbsUpgrade => "a change of version relies on its servers and agents",

@@ -11,6 +11,7 @@ pub mod explain;
 mod fitness;
 mod journal;
 mod membership;
+mod migration;
 mod operation;
 mod problem;
 mod procedure;

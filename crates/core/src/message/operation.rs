@@ -38,6 +38,9 @@ impl Display for Operation {
             Self::RestartAgent { member } => write!(f, "restart the agent of {member}"),
             Self::Provision => f.write_str("change roles and databases"),
             Self::Apply => f.write_str("apply a file"),
+            Self::Migrate { database } => write!(f, "move database {database} into the cluster"),
+            Self::FinishMigration { database } => write!(f, "finish the migration of {database}"),
+            Self::CancelMigration { database } => write!(f, "cancel the migration of {database}"),
             Self::Upgrade { to } => write!(f, "upgrade to PostgreSQL {to}"),
             Self::UndoUpgrade => f.write_str("undo the upgrade of PostgreSQL"),
             Self::Promote(Risk::Nothing) => f.write_str("promote"),
@@ -153,6 +156,7 @@ impl Display for Success {
                 write!(f, "{leader} accepts writes with PostgreSQL {major}")
             }
             Self::AlreadyRuns { major } => write!(f, "the cluster already runs PostgreSQL {major}"),
+            Self::HandedToLeader => f.write_str("the leader has begun the work"),
             Self::UpgradeFinished => f.write_str("the upgrade is final"),
             Self::StandbyLeaderChanged(member) => write!(f, "{member} is the standby leader"),
             Self::Promoted { leader, timeline } => write!(

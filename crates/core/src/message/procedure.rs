@@ -90,5 +90,8 @@ pub(crate) fn steps_in_progress(state: &ClusterState) -> Vec<String> {
         .chain(sequence)
         .chain(restore)
         .chain(super::upgrade_in_progress(state))
+        .chain(state.running_migrations().map(|(database, migration)| {
+            format!("migration of {database}: {}", migration.stage_text())
+        }))
         .collect()
 }

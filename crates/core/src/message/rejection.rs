@@ -32,6 +32,8 @@ impl Display for Rejection {
             Self::NotScheduled => f.write_str("no such operation is scheduled"),
             Self::NeedsPrimary
             | Self::Applying
+            | Self::Migrating(_)
+            | Self::MigrationChanged
             | Self::Leaving(_)
             | Self::SequenceRunning(_)
             | Self::Paused => activity(self, f),
@@ -86,6 +88,13 @@ fn activity(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
         Rejection::NeedsPrimary => StandbyRefusal::NeedsPrimary.fmt(f),
         Rejection::Applying => {
             f.write_str("a `howdah apply` is in progress; `howdah list` shows its step")
+        }
+        Rejection::Migrating(database) => write!(
+            f,
+            "database {database} is being moved into the cluster; end this with `howdah migrate --finish` or `--cancel`"
+        ),
+        Rejection::MigrationChanged => {
+            f.write_str("the migration has advanced meanwhile; `howdah list` shows its step")
         }
         Rejection::Leaving(name) => write!(
             f,

@@ -93,6 +93,22 @@ pub struct MemberFacts {
     /// Only on a leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failback: Option<Failback>,
+    /// On the leader, by the names of the databases.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub migrations: BTreeMap<String, MigrationProgress>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MigrationProgress {
+    /// The step of the migration that this is about.
+    pub step: u32,
+    /// Tables, bytes and an estimate; empty in a short step.
+    pub text: String,
+    /// Why the step fails again and again.
+    pub failure: Option<Diagnostic>,
+    /// The WAL that the source keeps, if this is much.
+    pub retained_bytes: Option<u64>,
 }
 
 /// A member that has a higher `failover_priority` than the leader.

@@ -28,7 +28,9 @@ pub use clients::{
     Blocker, BlockerState, ClientHistory, ClientSession, Clients, HISTORY_POINTS, HISTORY_STEP,
 };
 pub use clocks::clock_problem;
-pub use facts::{AgentFacts, Failback, FailbackStage, FileFacts, Load, MemberFacts, Usage};
+pub use facts::{
+    AgentFacts, Failback, FailbackStage, FileFacts, Load, MemberFacts, MigrationProgress, Usage,
+};
 pub use left_behind::{LeftBehind, UnloggedTables};
 pub use member_report::{Lag, MemberReport, PendingChange};
 pub(crate) use names::named;

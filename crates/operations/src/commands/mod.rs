@@ -13,6 +13,7 @@ mod failover;
 pub(crate) mod fence;
 mod leader_change;
 pub mod members;
+mod migrate;
 mod passwords;
 pub mod pause;
 pub mod procedure;
@@ -413,6 +414,21 @@ impl Control for ControlService {
             &Caller::from_request(&request),
             request.into_inner(),
         )?)
+    }
+
+    async fn migrate(
+        &self,
+        request: Request<howdah_rpc::control::MigrateRequest>,
+    ) -> Answer<howdah_rpc::control::MigrateResponse> {
+        if request.get_ref().action.is_none() {
+            return Ok(Response::new(migrate::state(
+                &self.local.node,
+                &request.get_ref().database,
+            )));
+        }
+        let request =
+            request.map(|request| migrate::Migrate { local: self.local.clone(), request });
+        self.run(request).await.map(Response::new).map_err(refused)
     }
 
     async fn objects(&self, _: Request<ObjectsRequest>) -> Answer<ObjectsResponse> {

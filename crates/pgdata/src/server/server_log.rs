@@ -232,6 +232,17 @@ impl Messages {
         Self(messages)
     }
 
+    /// The last error with which a worker of a subscription has ended, and its details, which can contain the values of a row.
+    pub fn failure_of_subscription(&self) -> Option<(&str, &[String])> {
+        let end = self
+            .last(|message| message.text.starts_with("background worker \"logical replication"))?;
+        let error = self.0[..end]
+            .iter()
+            .rev()
+            .find(|message| matches!(message.severity, "ERROR" | "FATAL"))?;
+        Some((&error.text, &error.details))
+    }
+
     fn last(&self, wanted: impl Fn(&Message) -> bool) -> Option<usize> {
         self.0.iter().rposition(wanted)
     }

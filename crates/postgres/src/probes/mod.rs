@@ -383,7 +383,7 @@ impl Probes {
 
     /// Whether the WAL that the primary has flushed by now reaches its commit quorum within the limit. Without a quorum,
     /// one standby suffices, if any is streaming.
-    pub(crate) async fn is_replicated(
+    pub async fn is_replicated(
         &self,
         session: &Session,
         limit: Duration,

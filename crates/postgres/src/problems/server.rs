@@ -21,7 +21,7 @@ pub(super) async fn sync_commit_overrides(
                AND current_setting('synchronous_standby_names') <> '' \
                UNION ALL SELECT NULL, d.datname::text, s.subsynccommit, s.subname::text \
                FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
-               WHERE s.subenabled AND lower(s.subsynccommit) NOT IN ('on', 'remote_apply', 'true', 'yes', '1') \
+               WHERE s.subenabled AND s.subname !~ '^howdah_migration_' AND lower(s.subsynccommit) NOT IN ('on', 'remote_apply', 'true', 'yes', '1') \
                AND current_setting('synchronous_standby_names') <> '' ORDER BY 4 NULLS FIRST, 1, 2";
     let rows = session.query(&session.repeated(&[sql]).await?, &[]).await?;
     let overrides = rows.iter().map(|row| SyncCommitOverride {

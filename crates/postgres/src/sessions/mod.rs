@@ -226,7 +226,7 @@ impl Sessions {
         Account { user, database: DATABASES[0], is_superuser: true, major }
     }
 
-    pub(crate) async fn session_in(
+    pub async fn session_in(
         &self,
         database: &str,
         limit: Duration,

@@ -39,6 +39,8 @@ pub enum Activity {
     KeepsOldData(MemberName),
     Apply,
     Removal(MemberName),
+    /// This database is being moved into the cluster.
+    Migration(String),
 }
 
 /// What an operator, a schedule or a member wants to begin.
@@ -64,6 +66,8 @@ pub enum ActivityRequest {
     Fence,
     /// A ballot, or a grant of the lease.
     Lease,
+    /// The beginning of a migration.
+    Migrate,
     // The log has no command for the following ones.
     Reinit,
     Drill,
@@ -105,6 +109,7 @@ impl Activity {
             Self::KeepsOldData(_) => Rejection::Upgrade(UpgradeConflict::WayBackOpen),
             Self::Apply => Rejection::Applying,
             Self::Removal(member) => Rejection::Leaving(member),
+            Self::Migration(database) => Rejection::Migrating(database),
         }
     }
 
@@ -117,9 +122,11 @@ impl Activity {
                 true
             }
             // A lost keeper can return with its data.
-            Self::StandbyCluster | Self::Maintenance | Self::KeepsOldData(_) | Self::Removal(_) => {
-                false
-            }
+            Self::StandbyCluster
+            | Self::Maintenance
+            | Self::KeepsOldData(_)
+            | Self::Removal(_)
+            | Self::Migration(_) => false,
         }
     }
 }
@@ -146,6 +153,10 @@ impl ClusterState {
             .into_iter()
             .flatten()
             .chain(self.membership.leaving.iter().cloned().map(Activity::Removal))
+            .chain(
+                self.running_migrations()
+                    .map(|(database, _)| Activity::Migration(database.clone())),
+            )
     }
 
     /// Whether no activity refuses the request.
@@ -202,7 +213,8 @@ impl ClusterState {
             Activity::StandbyCluster
             | Activity::Maintenance
             | Activity::KeepsOldData(_)
-            | Activity::Removal(_) => {}
+            | Activity::Removal(_)
+            | Activity::Migration(_) => {}
         }
     }
 }

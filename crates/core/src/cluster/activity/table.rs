@@ -37,6 +37,7 @@ pub enum Conflict {
     SecondFault,
     WastesBackup,
     LosesWayBack,
+    LosesSubscription,
 }
 
 impl Activity {
@@ -49,23 +50,24 @@ impl Activity {
         let refuse_from_0_5 = |why| Refuse { why, since: V0_5_0 };
         match self {
             Self::StandbyCluster => match request {
-                Restore | Upgrade | Undo | FinishUpgrade | Pause | Backup | Drill | Provision => {
-                    refuse_from_0_5(NoPrimary)
-                }
+                Restore | Upgrade | Undo | FinishUpgrade | Pause | Backup | Drill | Provision
+                | Migrate => refuse_from_0_5(NoPrimary),
                 Resume | Restart | AgentRestart | Switchover | Failover | Apply | Settings
                 | Removal | KeeperRemoval | Fence | Lease | Reinit | Unattended => Allow,
             },
             Self::Restore(_) => match request {
                 Restore | Upgrade | Undo | Pause | Resume | Switchover | Backup | Apply
                 | Removal | KeeperRemoval | Fence | Lease | Drill => refuse(ServersStayStopped),
-                Restart | Reinit => refuse_from_0_5(ServersStayStopped),
+                Restart | Reinit | Migrate => refuse_from_0_5(ServersStayStopped),
                 FinishUpgrade | AgentRestart | Failover | Settings | Provision | Unattended => {
                     Allow
                 }
             },
             Self::Upgrade => match request {
                 Restore | Upgrade | Undo | FinishUpgrade | Pause | Resume | Restart
-                | AgentRestart | Switchover | Backup | Reinit | Drill => refuse(DisturbsUpgrade),
+                | AgentRestart | Switchover | Backup | Reinit | Drill | Migrate => {
+                    refuse(DisturbsUpgrade)
+                }
                 Apply | Settings | Removal | KeeperRemoval => {
                     refuse_from_0_5(ChangesWhatWasChecked)
                 }
@@ -74,7 +76,7 @@ impl Activity {
             },
             Self::Undo => match request {
                 Restore | Upgrade | Undo | Pause | Resume | Restart | Switchover | Backup
-                | Apply | Removal | KeeperRemoval | Fence | Lease | Reinit | Drill => {
+                | Apply | Removal | KeeperRemoval | Fence | Lease | Reinit | Drill | Migrate => {
                     refuse(ServersStayStopped)
                 }
                 AgentRestart | FinishUpgrade => refuse(DisturbsUpgrade),
@@ -84,7 +86,7 @@ impl Activity {
                 Restore | Upgrade | Undo | Drill | Unattended => refuse(OperatorIsInCharge),
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Backup | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
-                | Provision => Allow,
+                | Provision | Migrate => Allow,
             },
             Self::Sequence(_) => match request {
                 Restart | AgentRestart => refuse(OneAtATime),
@@ -93,7 +95,7 @@ impl Activity {
                 Restore => Cancel,
                 FinishUpgrade | Pause | Resume | Switchover | Failover | Backup | Apply
                 | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Provision
-                | Unattended => Allow,
+                | Unattended | Migrate => Allow,
             },
             Self::Switchover(_) => match request {
                 Switchover | Drill => refuse(OneAtATime),
@@ -101,7 +103,7 @@ impl Activity {
                 Restore | Undo | Failover => Replace,
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Backup | Apply
                 | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Provision
-                | Unattended => Allow,
+                | Unattended | Migrate => Allow,
             },
             Self::Backup(_) => match request {
                 Backup => refuse(OneAtATime),
@@ -109,7 +111,7 @@ impl Activity {
                 Restore | Undo => Replace,
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
-                | Provision | Unattended => Allow,
+                | Provision | Unattended | Migrate => Allow,
             },
             Self::KeepsOldData(_) => match request {
                 Upgrade => refuse(LosesWayBack),
@@ -117,7 +119,7 @@ impl Activity {
                 Undo | FinishUpgrade => Replace,
                 Restore | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Backup | Apply | Settings | Removal | Fence | Lease | Reinit | Drill
-                | Provision | Unattended => Allow,
+                | Provision | Unattended | Migrate => Allow,
             },
             Self::Apply => match request {
                 Upgrade => refuse_from_0_5(ChangesWhatWasChecked),
@@ -125,13 +127,19 @@ impl Activity {
                 Restore | Undo => Cancel,
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Backup | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Drill
-                | Provision | Unattended => Allow,
+                | Provision | Unattended | Migrate => Allow,
             },
             Self::Removal(_) => match request {
                 Upgrade => refuse_from_0_5(ChangesWhatWasChecked),
                 Restore | Undo | FinishUpgrade | Pause | Resume | Restart | AgentRestart
                 | Switchover | Failover | Backup | Apply | Settings | Removal | KeeperRemoval
-                | Fence | Lease | Reinit | Drill | Provision | Unattended => Allow,
+                | Fence | Lease | Reinit | Drill | Provision | Unattended | Migrate => Allow,
+            },
+            Self::Migration(_) => match request {
+                Restore | Upgrade | Undo => refuse(LosesSubscription),
+                FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
+                | Backup | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
+                | Drill | Provision | Unattended | Migrate => Allow,
             },
         }
     }

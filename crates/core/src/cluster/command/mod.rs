@@ -18,6 +18,7 @@ mod journal;
 mod lease;
 mod maintenance;
 mod membership;
+mod migration;
 mod notification;
 mod promotion;
 mod removal;
@@ -46,6 +47,7 @@ pub use journal::*;
 pub use lease::*;
 pub use maintenance::*;
 pub use membership::*;
+pub use migration::*;
 pub use notification::*;
 pub use promotion::*;
 pub use removal::*;
@@ -115,4 +117,5 @@ commands! {
     AdvanceApply(AdvanceApply),
     AdvanceUpgrade(AdvanceUpgrade),
     AdvancePromotion(AdvancePromotion),
+    AdvanceMigration(AdvanceMigration),
 }

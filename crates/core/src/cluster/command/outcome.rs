@@ -38,6 +38,9 @@ pub enum Rejection {
     NeedsPrimary,
     /// A `howdah apply` is in progress.
     Applying,
+    /// This database is being moved into the cluster.
+    Migrating(String),
+    MigrationChanged,
     Leaving(MemberName),
     SequenceRunning(SequenceKind),
     /// The proposer saw another sequence, or another step of it.
@@ -155,6 +158,7 @@ levels!(enum Rejection {
         SurvivorsWithoutData,
     ],
     V0_5_0: [NeedsPrimary, Applying, Leaving],
+    V0_6_0: [Migrating, MigrationChanged],
 });
 
 impl std::error::Error for Rejection {}

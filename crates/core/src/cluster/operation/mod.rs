@@ -88,6 +88,15 @@ pub enum Operation {
     },
     UndoUpgrade,
     FinishUpgrade,
+    Migrate {
+        database: String,
+    },
+    FinishMigration {
+        database: String,
+    },
+    CancelMigration {
+        database: String,
+    },
     Promote(crate::cluster::standby_cluster::Risk),
     EndSession {
         /// Its process, user, database and application.
@@ -109,6 +118,7 @@ levels!(enum Operation {
     V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
     V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply, Upgrade, UndoUpgrade, FinishUpgrade, Promote],
     V0_5_0: [RevokeViewer],
+    V0_6_0: [Migrate, FinishMigration, CancelMigration],
 });
 
 impl Operation {
@@ -140,6 +150,9 @@ impl Operation {
             | Self::Unfence { member } => vec![member],
             Self::CreateToken { name, role } => vec![name, role],
             Self::EndSession { session, .. } => vec![session],
+            Self::Migrate { database }
+            | Self::FinishMigration { database }
+            | Self::CancelMigration { database } => vec![database],
             Self::RevokeToken { name } | Self::RevokeViewer { name } => vec![name],
             Self::Schedule { operation, .. } | Self::CancelScheduled(operation) => {
                 operation.names_mut()
@@ -238,6 +251,7 @@ pub enum Success {
         major: u32,
     },
     UpgradeFinished,
+    HandedToLeader,
     SiteLeadsAlready(String),
     StandbyLeaderChanged(MemberName),
     Promoted {
@@ -256,6 +270,7 @@ levels!(enum Success {
     V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
     V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished, SiteLeadsAlready, StandbyLeaderChanged, Promoted, AlreadyPromoted],
     V0_5_0: [ViewerRevoked],
+    V0_6_0: [HandedToLeader],
 });
 
 /// What a reload of the configuration changed: names of settings.

@@ -47,6 +47,7 @@ pub(crate) fn summary(
     }
     details.extend(writer.read_only_databases());
     details.extend(writer.failback());
+    details.extend(writer.migrations());
     details.extend(crate::message::sites::lags(view));
     Summary {
         state: situation.name().to_owned(),
@@ -208,6 +209,14 @@ impl Writer<'_> {
         Some(format!(
             "These databases refuse writes, because they have default_transaction_read_only: {names}."
         ))
+    }
+
+    fn migrations(&self) -> Vec<String> {
+        let status = self.view.leader().and_then(|leader| self.view.recent_status(leader));
+        let all = status.into_iter().flat_map(|status| &status.facts.migrations);
+        let long = all.filter(|(_, progress)| !progress.text.is_empty());
+        long.map(|(database, progress)| format!("Migration of {database}: {}.", progress.text))
+            .collect()
     }
 
     fn failback(&self) -> Option<String> {

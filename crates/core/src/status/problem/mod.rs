@@ -284,6 +284,14 @@ pub enum Problem {
         subject: String,
         cause: Diagnostic,
     },
+    MigrationStopped {
+        database: String,
+        cause: Diagnostic,
+    },
+    MigrationBehind {
+        database: String,
+        bytes: u64,
+    },
     SettingsDiffer(super::SettingDifferences),
     /// A certificate of the user that a server presents.
     OwnCertificateEnds {
@@ -461,6 +469,8 @@ impl Problem {
 /// A part of a member that looks for problems. Each reports at most one at a time, which replaces its previous one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detector {
+    MigrationStopped,
+    MigrationBehind,
     Site,
     Distance,
     DataVolume,

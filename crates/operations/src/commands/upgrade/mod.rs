@@ -1,7 +1,7 @@
 //! Upgrades PostgreSQL to another major version (docs/major-upgrade.md). This checks and proposes; the members' control
 //! loops do the work.
 
-mod plan;
+pub(super) mod plan;
 pub(crate) mod questions;
 mod way_back;
 

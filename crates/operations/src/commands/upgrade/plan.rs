@@ -113,13 +113,17 @@ impl Examined {
     }
 }
 
+/// As long as the proxies let a new connection wait.
+pub(in crate::commands) fn default_pause(node: &howdah_node::NodeHandle) -> Duration {
+    let hold_timeout = node.config.proxy.limits.hold_timeout;
+    if hold_timeout.is_zero() { DEFAULT_PAUSE } else { hold_timeout }
+}
+
 impl Upgrade {
     pub(super) async fn examine(&self) -> Examined {
-        let hold_timeout = Some(self.local.node.config.proxy.limits.hold_timeout)
-            .filter(|timeout| !timeout.is_zero());
         let max_pause_ms = Some(self.request.max_pause_ms).filter(|ms| *ms > 0);
         let max_pause_ms = max_pause_ms
-            .unwrap_or(millis(hold_timeout.unwrap_or(DEFAULT_PAUSE)))
+            .unwrap_or(millis(default_pause(&self.local.node)))
             .min(millis(LONGEST_PAUSE));
         let plan = UpgradePlan { from: self.from, to: self.to, keeper: None, max_pause_ms };
         let mut examined = Examined { plan, ..Examined::default() };

@@ -3,8 +3,10 @@
 use howdah_core::cluster::activity::sequence::SequenceKind;
 use howdah_core::cluster::activity::{Activity, ActivityRequest};
 use howdah_core::cluster::command::{
-    AdvanceUpgrade, Failover, RequestSwitchover, SetFence, SetPause, UpgradeChange,
+    AdvanceMigration, AdvanceUpgrade, Failover, RequestSwitchover, SetFence, SetPause,
+    UpgradeChange,
 };
+use howdah_core::cluster::migration::MigrationChange;
 use howdah_core::forecast::first_unmet;
 use howdah_core::{MemberName, Settings, WallTime};
 
@@ -66,6 +68,7 @@ impl Sim {
                 );
             }
             ActivityRequest::Apply => self.begin_apply(),
+            ActivityRequest::Migrate => self.begin_migration(),
             ActivityRequest::Settings => self
                 .commit(self.change_to(Settings { ttl_ms: 6000, ..state.settings.clone() }).into()),
             ActivityRequest::Removal => self.remove(&OTHER.into()),
@@ -82,12 +85,20 @@ impl Sim {
         (self.next_index() > entries).then_some(self.was_accepted)
     }
 
+    /// Only the record is simulated, and the requests that it refuses.
+    fn begin_migration(&mut self) {
+        let database = format!("moved_{}", self.state.migrations.len());
+        let change = MigrationChange::Begin { id: 1, excluded_extensions: Default::default() };
+        let (epoch, at) = (self.state.epoch(), WallTime(0));
+        self.commit(AdvanceMigration { database, epoch, seen: 0, change, at }.into());
+    }
+
     /// Whether an activity is running that ends without an operator.
     pub(crate) fn has_work(&self) -> bool {
-        use Activity::{Backup, KeepsOldData, Maintenance, StandbyCluster};
-        self.state
-            .activities()
-            .any(|it| !matches!(it, Backup(_) | KeepsOldData(_) | Maintenance | StandbyCluster))
+        use Activity::{Backup, KeepsOldData, Maintenance, Migration, StandbyCluster};
+        self.state.activities().any(|it| {
+            !matches!(it, Backup(_) | KeepsOldData(_) | Maintenance | Migration(_) | StandbyCluster)
+        })
     }
 
     /// Lets the activities end. The operator then takes back fences and maintenance mode, and all members must become healthy.
