@@ -88,7 +88,7 @@ databases: {}
 # Who replaces the pods in an update:
 #   standbysFirst  the leader, with one switchover; use this unless a script needs `kubectl rollout status`
 #   unsupervised   Kubernetes, from the last pod to the first
-#   supervised     nobody; you delete the pods, or run `howdah restart --pending --rolling`
+#   supervised     you; delete the pods, or run `howdah restart --pending --rolling`
 primaryUpdateStrategy: unsupervised
 # Stops all members, and keeps their volumes.
 hibernate: false

@@ -128,7 +128,7 @@ impl Job {
     }
 
     /// Keeps the connection string where the next leader finds it, and only a superuser can read it: in a subscription that never
-    /// runs. It is outside the new database, which each attempt creates anew.
+    /// runs. It is outside the new database, which each attempt creates again.
     pub async fn store_conninfo(&self) -> Result<()> {
         let admin = self.admin().await?;
         let (name, text) = (self.name(), literal(&self.conninfo.text(true)));

@@ -1,6 +1,6 @@
 //! Moves a database in from another server (docs/migrate.md).
 //!
-//! The source is somebody's production. Before `--finish`, nothing here makes one of its statements fail, and each lock has a short
+//! The source serves an application. Before `--finish`, nothing here makes one of its statements fail, and each lock has a short
 //! time limit. Each action can be repeated, also by another leader.
 
 mod catalog;

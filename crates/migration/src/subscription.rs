@@ -121,10 +121,10 @@ impl Job {
             .await?;
         self.publish(source, target, step).await?;
         self.show("waiting for the transactions that are open at the source".to_owned());
-        // The wait for these transactions holds up nobody.
+        // The wait for these transactions holds up no client.
         source.run(&format!("SET LOCAL lock_timeout = 0; SELECT FROM pg_create_logical_replication_slot('{name}', 'pgoutput')")).await?;
         self.show(String::new());
-        // Since version 16, the worker would otherwise act as each table's owner, to whom row-level security can apply.
+        // Since version 16, the worker would otherwise act as each table's owner, and be subject to row-level security.
         let as_owner =
             if self.postgres.install().major >= 16 { ", run_as_owner = true" } else { "" };
         // With `synchronous_commit = on`, a failover can skip commits, too, and the worker is ten times slower.

@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// A shorter failure, such as that of a source that restarts, is no problem.
 const FAILURE_PATIENCE: Duration = Duration::from_secs(10);
 const LONGEST_RETRY: Duration = Duration::from_secs(60);
-/// After this time, the operator is told how to clean up the source.
+/// After this time, the operator gets the statements that clean up the source.
 const CLEANUP_PATIENCE: Duration = Duration::from_secs(30);
 
 type Parts = (Arc<NodeHandle>, Arc<LocalPostgres>);

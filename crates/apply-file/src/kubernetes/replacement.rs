@@ -10,7 +10,7 @@ use super::placement::VERSION_LABEL;
 use super::release::Release;
 use super::{ApiError, condition};
 
-/// A cluster that serves nobody gets this time to recover by itself, for example with a failover.
+/// A cluster that serves no clients gets this time to recover, for example with a failover.
 pub const RECOVERY_TIME: std::time::Duration = std::time::Duration::from_secs(30);
 
 /// From the worst to the best.
@@ -181,7 +181,7 @@ pub fn next(pods: &[Pod]) -> Next<'_> {
         return pod.map_or(Next::Done, |pod| Next::Replace(&pod.name));
     };
     // A member that is not ready can still be needed for the majority. It is replaced while all others run, or if the cluster
-    // serves nobody anyway.
+    // serves no clients anyway.
     let serves = pods.iter().any(|pod| pod.health == Health::Ready);
     let unready = outdated().find(|pod| pod.health == Health::Unready && !(serves && pod.leads));
     match unready {

@@ -271,7 +271,7 @@ fn ending(
             );
             (args.cancel.is_some() && failure.is_none(), text + &left_behind)
         }
-        // These stages end by themselves, even if the source is gone.
+        // These stages end even if the source is gone.
         MigrationStage::Cancelling | MigrationStage::Opened => return None,
         MigrationStage::Replicating if args.finish.is_some() => (
             false,

@@ -14,7 +14,7 @@ use crate::status::{ClusterView, Failback, FailbackStage};
 
 /// Setbacks count for this long.
 const HISTORY: Duration = Duration::from_secs(24 * 3600);
-/// Without the setting, the operator is told after this time.
+/// Without the setting, the operator gets advice after this time.
 const ADVICE_AFTER: Duration = Duration::from_secs(3600);
 
 enum Candidacy {
