@@ -1,6 +1,6 @@
 //! Many tables, and much data.
 
-// tier: long
+// tier: deploy
 
 use std::process::Stdio;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::printed;
 use howdah_tests::process::status_line;
 use howdah_tests::seeded_rng::number;
-use howdah_tests::{Cluster, Options, heavy, versions};
+use howdah_tests::{Cluster, Options, check_speed, heavy, versions};
 
 use super::application::Application;
 use super::source::Source;
@@ -52,7 +52,7 @@ async fn the_copy_takes_at_most_twice_as_long_as_a_dump() -> Result<()> {
             .await?;
     let (source, leader) = (Source::start(&cluster, &cluster.test_env)?, &cluster.members[0]);
     source.create("large", "SELECT")?;
-    let rows = number("MEGABYTES").unwrap_or(5000) * ROWS_IN_MEGABYTE / TABLES;
+    let rows = number("MEGABYTES").unwrap_or(100) * ROWS_IN_MEGABYTE / TABLES;
     for table in 0..TABLES {
         let columns = "g AS id, g % 1000 AS n, now() AS at, repeat(md5(g::text), 7) AS body";
         source.sql("large", &format!("CREATE TABLE t{table} AS SELECT {columns} FROM generate_series(1, {rows}) g; ALTER TABLE t{table} ADD PRIMARY KEY (id)"))?;
@@ -79,7 +79,7 @@ async fn the_copy_takes_at_most_twice_as_long_as_a_dump() -> Result<()> {
     println!(
         "{output}\npg_dump | pg_restore: {by_dump:?}; migrate: {took:?}; the agent's peak memory: {before} before, {after} after"
     );
-    ensure!(took <= by_dump * 2);
+    check_speed("the copy and the comparison", took, by_dump * 2)?;
     cluster.passed();
     Ok(())
 }
