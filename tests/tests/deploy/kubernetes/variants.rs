@@ -13,7 +13,7 @@ use crate::deploy::Shell;
 /// The small example with two servers, and a volume for the WAL.
 pub(super) async fn witness(shell: &Shell) -> Result<()> {
     let _s3 = start_s3(shell, "homelab-backups", "s3-creds")?;
-    let values = "instances=2,witness.enabled=true,walStorage.enabled=true,storage.storageClass=";
+    let values = "instances=2,witness.enabled=true,walStorage.enabled=true,storage.storageClass=,spread.onePerNode=false";
     let it = Release::install(
         shell,
         "two",
