@@ -10,7 +10,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use howdah_tests::cluster::{PASSWORD, printed};
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, Options, Volume, wait_for};
 
 use self::application::Application;
 use self::source::{SECRET, Source};
@@ -191,4 +191,38 @@ async fn refusals_and_a_cancellation_leave_the_source_as_it_was() -> Result<()> 
     source.check_moved(&cluster, "shop").await?;
     cluster.passed();
     Ok(())
+}
+
+// tier: deploy
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_stops_only_the_migration() -> Result<()> {
+    let mut cluster = Cluster::new("migrate-full", Options { members: 1, ..Options::default() })?;
+    let at = cluster.members[0].dir.join("volume");
+    let Some(volume) = Volume::new(&at, 800, cluster.test_env.user)? else {
+        return cluster.check_logs();
+    };
+    cluster.members[0].data = at.join("data");
+    cluster.configure()?;
+    cluster.start_all().await?;
+    let source = Source::start(&cluster, &cluster.test_env)?;
+    source.create("shop", "CREATE TABLE much (id int PRIMARY KEY, body text)")?;
+    let application = Application::start(&cluster, &source, "shop").await?;
+    printed(&mut source.migrate(&cluster, "shop"))?;
+    volume.fill()?;
+    source.sql(
+        "shop",
+        "INSERT INTO much SELECT g, repeat('x', 1000) FROM generate_series(1, 60000) g",
+    )?;
+    cluster.wait_for_problem(0, "free some space").await?;
+    ensure!(printed(&mut finish(&cluster, "shop")).is_err(), "it has finished without the rows");
+    application.wait_for_writes(true).await?;
+    volume.free()?;
+    wait_for("the migration continues", || async {
+        printed(finish(&cluster, "shop").arg("--dry-run"))
+    })
+    .await?;
+    printed(&mut finish(&cluster, "shop"))?;
+    application.check_moved(&cluster).await?;
+    source.check_moved(&cluster, "shop").await?;
+    cluster.check_own_logs()
 }
