@@ -125,6 +125,24 @@ fn each_slot_has_one_runner_and_a_failed_backup_is_repeated_twice() {
 }
 
 #[test]
+fn the_upgrade_repeats_the_last_backup_if_it_was_incremental() {
+    let incremental = StoreTask::Backup { full: false };
+    for (full, expected) in [(0, Some((incremental, 1))), (10, None)] {
+        let mut state = cluster();
+        run_due(&mut state, Slots::default(), 1, true);
+        let slots =
+            Slots { full: Some(WallTime(full)), incremental: Some(WallTime(10)), drill: None };
+        run_due(&mut state, slots, 10, true);
+        state.feature_level = crate::level::V0_5_0;
+        state.members.values_mut().for_each(|member| member.feature_level = crate::level::V0_6_0);
+        state.raise_feature_level();
+        assert_eq!(run_due(&mut state, slots, 20, true), expected);
+        state.raise_feature_level();
+        assert_eq!(run_due(&mut state, slots, 30, true), None);
+    }
+}
+
+#[test]
 fn the_last_attempt_is_that_of_the_leader() {
     let standby = |name: &str, is_synchronous| RunnerCandidate {
         is_synchronous,
