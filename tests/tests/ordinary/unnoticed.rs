@@ -79,10 +79,9 @@ async fn changes_without_effect_are_named(cluster: &mut Cluster) -> Result<()> {
             "settings: {{ ttl: {ttl}, postgresql: {{ pg_hba: [host all tester all reject] }} }}"
         ),
     )?;
-    for option in ["--dry-run", "--yes"] {
-        let text = refusal(cluster, &["apply", option, &file.to_string_lossy()])?;
-        ensure!(text.contains("no member uses the pg_hba"), "{text}");
-    }
+    cluster.howdah(&["apply", "--dry-run", &file.to_string_lossy()])?;
+    let text = refusal(cluster, &["apply", "--yes", &file.to_string_lossy()])?;
+    ensure!(text.contains("no member uses the pg_hba"), "{text}");
     // Neither the cluster's own export nor another change fails because of these lines.
     let export = cluster.howdah(&["apply", "--export"])?;
     for text in [export.clone(), export.replace("\nroles:\n", "\nroles:\n  reports: {}\n")] {

@@ -141,10 +141,15 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
     if changes_unused_hba(&view, status.members.len()) {
         let result = if args.dry_run { "would be stored" } else { "are stored" };
-        return Err(Failure::Refused(format!(
+        let text = format!(
             "no member uses the pg_hba of this file: the new lines {result}, but have no effect; remove {HBA} from each \
              member's own configuration, and run `howdah reload`"
-        )));
+        );
+        // Scripts rely on the exit code 0 of this dry run.
+        if !args.dry_run {
+            return Err(Failure::Refused(text));
+        }
+        output::warn(&format!("{text}; without --dry-run, the command ends with exit code 1"));
     }
     Ok(DONE)
 }
