@@ -2,6 +2,7 @@
 
 mod files;
 pub(crate) mod list;
+mod origin;
 mod site;
 
 use std::path::PathBuf;
@@ -67,7 +68,7 @@ pub struct ReplaceArgs {
 
 #[derive(Debug, clap::Args)]
 pub struct FileArgs {
-    /// The directory that `howdah init` has created (default: the one that contains --keys, or ./SCOPE)
+    /// The directory that `howdah init` has created (default: the one that contains --keys, or ./SCOPE; a member does not need it)
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Copy the configuration of this member in DIR, or this file (default: the member's own, or the newest in DIR, with the leader's present settings)

@@ -15,7 +15,7 @@ use crate::args::{
 };
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
-use crate::own_files::config_file;
+use crate::own_files::{config_file, local_ca_dir};
 
 fn error(why: impl std::fmt::Display) -> Failure {
     Failure::Error(why.to_string())
@@ -95,13 +95,17 @@ fn load_ca(global: &Global, dir: &Path) -> Result<CertificateAuthority, Failure>
         if dir.exists() {
             return error(why);
         }
+        if let Some(local) = local_ca_dir(global) {
+            let hint = format!("this member has the CA, so add `--dir {}`, and for a new certificate `--out DIR`", local.display());
+            return Failure::Error(format!("{why}; {hint}"));
+        }
         let known = global
             .keys
             .as_deref()
             .and_then(crate::client::ca_beside)
             .unwrap_or_else(|| "SCOPE/pki".into());
         Failure::Error(format!(
-            "{why}; for a cluster from `howdah init`, add --dir {}",
+            "{why}; for a cluster from `howdah init`, add --dir {}; if that is lost, run the command on a member",
             known.display()
         ))
     })

@@ -10,13 +10,14 @@ use howdah_config::{HostPort, common};
 use howdah_core::cluster::sites::SITE;
 use howdah_core::cluster::tags::ZONE;
 use howdah_core::report::ClusterReport;
-use howdah_pki::files::{self, CA_KEY};
+use howdah_pki::files;
 use serde_json::{Value, json};
 
+use super::origin::Origin;
 use super::{FileArgs, FilesView};
 use crate::args::Global;
 use crate::commands::init::all_addresses_for;
-use crate::commands::init::{self, CONFIG, MemberArg, PKI, TLS, install};
+use crate::commands::init::{self, CONFIG, MemberArg, TLS, install};
 use crate::failure::Failure;
 
 const HEAD: &str = "# Created by `howdah member`. docs/configuration.md describes all keys. To check this file, run\n\
@@ -42,6 +43,8 @@ pub(super) struct NewMember {
     /// Of its gRPC port.
     pub address: String,
     scope: String,
+    /// The directory of the CA.
+    pki: PathBuf,
     document: Value,
     text: String,
     pub view: FilesView,
@@ -67,8 +70,9 @@ impl NewMember {
         member: MemberArg,
         running: Running,
     ) -> Result<Self, Failure> {
-        let dir = cluster_dir(global, args, &status.scope)?;
-        let like = template(args, status, &dir, &member)?;
+        let origin = Origin::find(global, args, &status.scope)?;
+        let like = origin.template(args, status, &member)?;
+        let Origin { dir, pki, .. } = origin;
         let mut document = read(&like)?;
         if document["scope"] != *status.scope || document["witness"] == true && !member.is_witness {
             let text = format!(
@@ -127,7 +131,7 @@ impl NewMember {
             warnings,
             outlook: None,
         };
-        Ok(Self { installation, address, scope: status.scope.clone(), document, text, view })
+        Ok(Self { installation, address, scope: status.scope.clone(), pki, document, text, view })
     }
 
     pub fn lacks_backup(&self) -> bool {
@@ -139,6 +143,7 @@ impl NewMember {
         let dir = &self.installation.dir;
         let name = &self.installation.member.name;
         let failed = || Failure::io(dir.display());
+        files::make_dir(dir).map_err(|why| Failure::Error(why.to_string()))?;
         let mut builder = tempfile::Builder::new();
         builder.prefix(".howdah-member-").permissions(Permissions::from_mode(0o700));
         let temporary = builder.tempdir_in(dir).map_err(failed())?;
@@ -147,7 +152,7 @@ impl NewMember {
         if tls["cert"].is_string() {
             self.installation.member.issue(
                 &self.scope,
-                &dir.join(PKI),
+                &self.pki,
                 &home,
                 tls["ca_key"].is_string(),
             )?;
@@ -183,48 +188,6 @@ fn installation(document: &Value, dir: &Path, member: &MemberArg) -> install::In
             .filter_map(|store| Some(store["destination_path"].as_str()?.to_owned()))
             .collect(),
     }
-}
-
-fn cluster_dir(global: &Global, args: &FileArgs, scope: &str) -> Result<PathBuf, Failure> {
-    let has_ca = |dir: &&Path| dir.join(PKI).join(CA_KEY).is_file();
-    let of_keys = global
-        .keys
-        .as_deref()
-        .and_then(Path::parent)
-        .filter(|path| !path.as_os_str().is_empty())
-        .filter(has_ca);
-    let dir = args.dir.as_deref().or(of_keys).unwrap_or(Path::new(scope));
-    if dir.is_dir() {
-        return Ok(dir.to_owned());
-    }
-    Err(refused(format!(
-        "{} is not a directory; name the one that `howdah init` has created with --dir, or omit =HOST if you create the \
-         member's files yourself",
-        dir.display()
-    )))
-}
-
-fn template(
-    args: &FileArgs,
-    status: &ClusterReport,
-    dir: &Path,
-    member: &MemberArg,
-) -> Result<PathBuf, Failure> {
-    let file_of = |name: &str| Some(dir.join(name).join(CONFIG)).filter(|file| file.is_file());
-    if let Some(like) = &args.like {
-        return Ok(file_of(like).unwrap_or_else(|| like.into()));
-    }
-    let own = status.any_member(&member.name).and_then(|_| file_of(&member.name));
-    let of_servers = status.members.iter().filter_map(|member| file_of(member.name.as_str()));
-    let newest = || {
-        of_servers.max_by_key(|file| file.metadata().and_then(|metadata| metadata.modified()).ok())
-    };
-    own.or_else(newest).ok_or_else(|| {
-        refused(format!(
-            "{} contains no member's {CONFIG}; name one with --like FILE",
-            dir.display()
-        ))
-    })
 }
 
 fn read(file: &Path) -> Result<Value, Failure> {
