@@ -40,7 +40,7 @@ async fn is_suspended(member: &Member, expected: bool) -> Result<()> {
 
 fn was_elected_early(cluster: &Cluster) -> Result<()> {
     let explanation = cluster.howdah(&["explain"])?;
-    for expected in ["the leader fell silent", "withdrew their support"] {
+    for expected in ["stopped responding", "withdrew their support"] {
         ensure!(explanation.contains(expected), "{explanation}");
     }
     Ok(())

@@ -178,7 +178,11 @@ async fn commands_printed_by_init_create_a_cluster() -> Result<()> {
     let leader = healthy(&machines, list_command).await.inspect_err(|_| {
         (1..=3).for_each(|node| eprintln!("---- n{node} ----\n{}", machines.log(node)));
     })?;
-    ensure!(machines.run(list_command)?.contains("quorum 3/3"), "{}", machines.run(list_command)?);
+    ensure!(
+        machines.run(list_command)?.contains("3 of 3 voters"),
+        "{}",
+        machines.run(list_command)?
+    );
     // Without a certificate, the command fails.
     let without_keys = list_command.replace("--keys main/admin ", "");
     ensure!(

@@ -361,7 +361,7 @@ async fn commands_agree_that_the_quorum_is_lost(cluster: &Cluster, survivor: usi
     })
     .await?;
     for (args, expected) in [
-        (&["list"][..], "quorum 1/3 (lost)"),
+        (&["list"][..], "1 of 3 voters reachable (no majority)"),
         (&["doctor"], "which is not a majority"),
         (&["failover", "--dry-run"], "NOT MET"),
     ] {

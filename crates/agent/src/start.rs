@@ -129,6 +129,7 @@ async fn serve(
     guard: GuardClient,
     events: std::sync::mpsc::Receiver<Event>,
 ) -> ExitCode {
+    log_start(&config);
     if config.backup.is_some() {
         howdah_backup::reserve::make_room_for_agent(&config.postgresql.data_dir);
     }
@@ -167,6 +168,20 @@ async fn serve(
             ExitCode::Error
         }
     }
+}
+
+fn log_start(config: &Config) {
+    let version = env!("CARGO_PKG_VERSION");
+    let kind = if config.is_witness { "witness" } else { "member" };
+    tracing::info!("Howdah {version} starts as {kind} {} of cluster {}", config.name, config.scope);
+    let mut ports = vec![
+        format!("{} (gRPC)", config.raft.bind_addr.port()),
+        format!("{} (REST)", config.restapi.listen.port()),
+    ];
+    ports.extend((!config.is_witness).then(|| format!("{} (PostgreSQL)", config.postgresql.port)));
+    let proxy = config.proxy.listen.iter();
+    ports.extend(proxy.map(|(kind, address)| format!("{} ({})", address.port(), kind.name())));
+    tracing::info!("ports: {}", ports.join(", "));
 }
 
 enum StartError {

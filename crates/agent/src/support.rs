@@ -63,7 +63,7 @@ async fn ask_to_withdraw(guard: &GuardClient, withdrawal: Withdrawal) -> Option<
     let Ok(Reply::Status(status)) = ask(guard, Request::Withdraw { epoch, renewals }).await else {
         return None;
     };
-    tracing::info!(%epoch, "the leader is silent, so this member has withdrawn its support");
+    tracing::warn!("the leader has missed its heartbeats, so this member agrees to a failover");
     Some(status.incarnation)
 }
 

@@ -11,13 +11,10 @@ mod pki;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, ValueEnum};
 
-use crate::failure;
 pub use access_control::{TokenCommand, TokenCreateArgs, TokenRevokeArgs, TokenRole};
 pub use backup::{BackupCommand, RestoreArgs, RunnerArgs};
 pub use config::{CheckArgs, ConfigCommand, EditConfigArgs, ImportArgs, ReviewArgs};
@@ -180,25 +177,6 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     };
     let number: f64 = number.parse().map_err(|_| format!("invalid number of seconds `{text}`"))?;
     Duration::try_from_secs_f64(number / per_second).map_err(|error| error.to_string())
-}
-
-/// Prints clap's message: a usage error, or the text that `--help` or `--version` requests.
-pub fn report(error: &clap::Error) -> ExitCode {
-    let code = if error.use_stderr() { failure::USAGE } else { failure::DONE };
-    // If printing fails, there is no other place to report it.
-    let _ = error.print();
-    if has_surplus_argument(error) {
-        eprintln!(
-            "\n  tip: unlike patronictl, howdah does not take the name of a cluster; use --endpoint or -c"
-        );
-    }
-    ExitCode::from(code)
-}
-
-/// Whether there is a surplus argument. It may be the cluster's name, which patronictl expects.
-fn has_surplus_argument(error: &clap::Error) -> bool {
-    let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg) else { return false };
-    error.kind() == ErrorKind::UnknownArgument && !word.starts_with('-')
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use crate::commands::config::explain::View;
 use crate::commands::doctor::DoctorView;
 use crate::commands::dsn::DsnView;
 use crate::commands::edit_config::EditView;
+use crate::commands::help::GROUPS;
 use crate::commands::init::InitView;
 use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
@@ -35,8 +36,10 @@ use crate::output::{history, render, settings};
 
 const HEAD: &str = "# Command line
 
-`howdah --help` shows all commands, and `howdah COMMAND --help` describes one. This page is generated from the program.
-To update it, run `UPDATE_DOCS=1 cargo nextest run -p howdah-cli docs`.
+`howdah --help` shows all commands, and `howdah COMMAND --help` describes one. The
+[JSON documents](#json-documents) follow the commands.
+
+<!-- Generated from the program. To update: UPDATE_DOCS=1 cargo nextest run -p howdah-cli docs -->
 
 ## Common options
 
@@ -66,19 +69,23 @@ pub fn markdown() -> String {
     let mut root = Cli::command();
     root.build();
     let mut text = HEAD.to_owned();
-    for command in root.get_subcommands().filter(|c| !c.is_hide_set() && c.get_name() != "help") {
-        describe(&mut text, command, "howdah");
+    let mut documents = "\n## JSON documents\n\nThe values only show the types.\n".to_owned();
+    for name in GROUPS.iter().flat_map(|(_, names)| names.split(' ')).filter(|name| *name != "help")
+    {
+        if let Some(command) = root.find_subcommand(name) {
+            describe(&mut text, &mut documents, command, "howdah");
+        }
     }
-    text
+    text + &documents
 }
 
-fn describe(text: &mut String, command: &Command, parent: &str) {
+fn describe(text: &mut String, documents: &mut String, command: &Command, parent: &str) {
     let name = format!("{parent} {}", command.get_name());
     let subcommands: Vec<&Command> =
         command.get_subcommands().filter(|c| !c.is_hide_set() && c.get_name() != "help").collect();
     if !subcommands.is_empty() {
         for command in subcommands {
-            describe(text, command, &name);
+            describe(text, documents, command, &name);
         }
         return;
     }
@@ -93,10 +100,13 @@ fn describe(text: &mut String, command: &Command, parent: &str) {
     if let Some(examples) = command.get_after_long_help() {
         let _ = writeln!(text, "\n```\n{examples}\n```");
     }
-    for (sentence, document) in
-        sample(&name).into_iter().chain(dry_run_sample(&name)).chain(backup_sample(&name))
-    {
-        let _ = writeln!(text, "\n{sentence}\n\n```json\n{}\n```", document.trim_end());
+    let samples =
+        sample(&name).into_iter().chain(dry_run_sample(&name)).chain(backup_sample(&name));
+    for (nth, (sentence, document)) in samples.enumerate() {
+        if nth == 0 {
+            let _ = writeln!(documents, "\n### Output of {name}");
+        }
+        let _ = writeln!(documents, "\n{sentence}\n\n```json\n{}\n```", document.trim_end());
     }
 }
 
@@ -110,7 +120,11 @@ fn names(arg: &Arg) -> String {
         words.push(format!("`-{short}`"));
     }
     if let Some(long) = arg.get_long() {
-        words.push(format!("`--{long}`"));
+        let value = arg
+            .get_value_names()
+            .and_then(<[_]>::first)
+            .filter(|_| arg.get_action().takes_values());
+        words.push(value.map_or(format!("`--{long}`"), |value| format!("`--{long} {value}`")));
     }
     words.extend(arg.get_visible_aliases().unwrap_or_default().iter().map(|a| format!("`--{a}`")));
     if words.is_empty() {
@@ -131,6 +145,10 @@ fn description(arg: &Arg) -> String {
         .collect();
     if !values.is_empty() && arg.get_action().takes_values() {
         let _ = write!(text, ". Values: {}", values.join(", "));
+    }
+    let default = arg.get_default_values().first().filter(|value| !value.is_empty());
+    if let Some(default) = default.filter(|_| arg.get_action().takes_values()) {
+        let _ = write!(text, ". Default: `{}`", default.to_string_lossy());
     }
     text
 }

@@ -57,7 +57,8 @@ fn calls(line: &str) -> Vec<Vec<String>> {
 #[test]
 fn commands_are_accepted() {
     let (mut count, mut faults) = (0, Vec::new());
-    for (page, text) in blocks("") {
+    // The tutorial has variables in its commands, and a test that runs them.
+    for (page, text) in blocks("").into_iter().filter(|(page, _)| !page.ends_with("tutorial.md")) {
         let text = text.replace("\\\n", " ");
         let is_synopsis_or_diagram = |line: &str| line.contains("[OPTIONS]") || line.contains('▶');
         for call in text.lines().filter(|line| !is_synopsis_or_diagram(line)).flat_map(calls) {

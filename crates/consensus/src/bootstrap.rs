@@ -138,7 +138,7 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
                     return Ok(());
                 }
                 let cluster_id = rand::random_range(1..u64::MAX);
-                tracing::info!(cluster_id, "trying to found the Raft group");
+                tracing::debug!(cluster_id, "trying to found the Raft group");
                 let claim = Identity { cluster_id, founding: true, ..identity };
                 context.save_identity(claim).await?;
                 // Ask again at once, because the partners can now see the claim.

@@ -51,7 +51,7 @@ async fn change(core: &NodeCore, change: Change) -> Result<(), String> {
         Err(_) => Err(format!("{text}: not finished within {} s", CHANGE_TIMEOUT.as_secs())),
         Ok(Err(error)) => Err(format!("{text}: {error}")),
         Ok(Ok(_)) => {
-            tracing::info!(change = text, "Raft membership changed");
+            tracing::debug!(change = text, "Raft membership changed");
             Ok(())
         }
     }

@@ -19,7 +19,7 @@ use howdah_testkit::sim::trial::{Disturbance, FOR_GOOD};
 use howdah_testkit::sim::{Fault, Sim};
 use howdah_testkit::situations::assert_golden;
 
-const INTRODUCTION: &str = "# What may run when
+const INTRODUCTION: &str = "# Operations that exclude each other
 
 <!-- Generated from crates/core/src/cluster/activity/. To update: UPDATE_GOLDENFILES=1 cargo nextest run -p howdah-core activities:: -->
 

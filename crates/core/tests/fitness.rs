@@ -120,7 +120,7 @@ fn each_choice_of_a_member_avoids_one_that_is_unfit_in_any_way() {
                     mode,
                     &format!("{unfit}; tag n3 {tag_of_n3}; run 10s; crash-machine n1; run 20s"),
                 );
-                assert!(log.contains(&format!("{winner} leads in epoch 2")), "{mode}: {log}");
+                assert!(log.contains(&format!("{winner} is the new leader")), "{mode}: {log}");
             }
         }
 
@@ -163,7 +163,7 @@ fn an_unknown_result_keeps_the_recorded_one() {
 #[test]
 fn an_operator_can_name_an_unfit_member_and_a_damaged_leader_is_not_copied() {
     let log = simulate("quorum", "tag n2 unfit=closed_port; failover n2; run 20s");
-    assert!(log.contains("n2 leads in epoch 2"), "{log}");
+    assert!(log.contains("n2 is the new leader"), "{log}");
     let log = simulate("quorum", &format!("tag n1 unfit=damaged_pages; {COPY_TO_N3}"));
     assert!(log.contains("n3: copying the data of n2"), "{log}");
 }
@@ -175,7 +175,11 @@ fn a_leader_that_fails_twice_gives_way_to_an_unfit_member() {
         "quorum",
         &format!("tag n2 unfit=damaged_pages; tag n3 nofailover; run 10s; {crash}; {crash}"),
     );
-    assert!(log.contains("n1 leads in epoch 2") && log.contains("n2 leads in epoch 3"), "{log}");
+    assert!(
+        log.split_once("n1 is the new leader")
+            .is_some_and(|(_, later)| later.contains("n2 is the new leader")),
+        "{log}"
+    );
 }
 
 #[test]

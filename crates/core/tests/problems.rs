@@ -6,13 +6,13 @@ use howdah_core::message::{DEFINITIONS, Definition, SeverityRule};
 use howdah_testkit::situations::assert_golden;
 
 const INTRODUCTION: &str = "\
-# Problems
+# Problem codes
 
 <!-- Generated from crates/core/src/message/problem/table/. To update: UPDATE_GOLDENFILES=1 cargo nextest run -p howdah-core problems:: -->
 
 A *problem* lasts until its cause is gone. `howdah doctor` prints each one with its remedy, errors first, and ends with
-exit code 1 if there is any. The [summary](monitoring.md#the-summary), the [web page](web-page.md) and
-[notifications](notifications.md) report the same problems. An *event* has happened once, and `howdah events` lists it.
+exit code 1 if there is any. The [summary](monitoring.md#the-summary), the [web page](monitoring.md#the-web-page) and
+[notifications](alerts.md#notifications) report the same problems. An *event* has happened once, and `howdah events` lists it.
 
 Programs can compare the `code` in `howdah doctor -o json`, in notifications and in metrics; the messages can change.
 A problem with the severity *error on the leader* is a warning on other members, and so is each problem of a fenced member.

@@ -26,7 +26,7 @@ pub enum Refusal {
         "the new deadline is earlier than the current one, and the request does not permit this"
     )]
     WouldShorten,
-    #[error("too few supporters answer, so PostgreSQL must not be writable")]
+    #[error("too few members answer the heartbeats, so PostgreSQL must not be writable")]
     NoSupport,
     #[error("the promise to the leader has not run out")]
     Promised,

@@ -27,7 +27,11 @@ async fn observe(node: Arc<NodeHandle>) {
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
         node.with_view(|view| {
-            node.observations.clients.lock().observe(view.now, view.clients());
+            node.observations.clients.lock().observe(
+                view.now,
+                view.clients(),
+                view.largest_lag_bytes(),
+            );
             node.problems.set(Detector::Clock, node.observations.clock_problem(view));
             node.problems.set(Detector::Flapping, flapping(view, started));
         });

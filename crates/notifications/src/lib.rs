@@ -1,4 +1,4 @@
-//! Sends notifications to a webhook (docs/notifications.md). It has its own task, so a slow receiver delays nothing else.
+//! Sends notifications to a webhook (docs/alerts.md). It has its own task, so a slow receiver delays nothing else.
 //!
 //! A notification about a problem is recorded in the replicated log after its delivery. A failure in between repeats it
 //! with the same key, but never loses it.

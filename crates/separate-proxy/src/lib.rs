@@ -51,6 +51,7 @@ pub async fn run(
     let listener = TcpListener::bind(config.rest_listen).await.map_err(|source| {
         ServeError::Listen { address: format!("{} (restapi.listen)", config.rest_listen), source }
     })?;
+    tracing::info!("Howdah {} starts as a separate proxy", env!("CARGO_PKG_VERSION"));
     for port in proxy.status() {
         tracing::info!("listening on {} ({})", port.address, port.kind.name());
     }
@@ -201,7 +202,7 @@ fn log_change(route: Write, last: &mut Option<Write>) {
     match &route {
         _ if last.as_ref() == Some(&route) => {}
         Write::To(it) => {
-            tracing::info!("the primary is {} at {}, in epoch {}", it.name, it.address, it.epoch)
+            tracing::info!("the primary is {} at {}", it.name, it.address)
         }
         Write::Wait(why) => tracing::info!("connections to the primary wait: {}", plain(why)),
     }

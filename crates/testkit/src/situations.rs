@@ -179,7 +179,7 @@ fn block_clients(it: &mut Situation, application: &str) {
         blockers: vec![blocker],
     };
     it.problem("n1", clients.problem().expect("the wait is long"));
-    it.history.observe(it.now, Some(&clients));
+    it.history.observe(it.now, Some(&clients), None);
     it.status("n1", |status| status.facts.clients = Some(clients));
 }
 

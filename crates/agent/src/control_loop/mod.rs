@@ -12,6 +12,7 @@
 mod commands;
 mod drill;
 mod incidents;
+mod log;
 mod publish;
 mod requests;
 
@@ -88,7 +89,7 @@ pub struct ControlLoop {
     delays: DelayWatch,
     /// A failover drill has been accepted, and has not ended.
     must_fail: bool,
-    last_reason: Option<Reason>,
+    log: log::Logged,
     last_sign_of_life: BootInstant,
     /// See `LoopEvent::Replace`.
     is_to_be_replaced: bool,
@@ -137,7 +138,7 @@ impl ControlLoop {
             outages: OutageWatch::new(context.postgres.data.wal_written()),
             delays: DelayWatch::default(),
             must_fail: false,
-            last_reason: None,
+            log: log::Logged::new(context.node.log.last_log_at_open),
             last_sign_of_life: now,
             is_to_be_replaced: false,
             end: None,
@@ -208,6 +209,7 @@ impl ControlLoop {
         self.note_reason_of_job();
         self.report_problems();
         let state = self.applied.borrow().state.clone();
+        self.log_outages(&state);
         self.publish(&state);
         // The proxies must first learn that the server has stopped. Otherwise, they would resume PgBouncer too early.
         if has_job_ended {
@@ -287,8 +289,8 @@ impl ControlLoop {
                 self.record_end_of_server(status);
                 HostEvent::ServerExited { pid }
             }
-            wire::Event::DeadlineFired { epoch, new_incarnation, .. } => {
-                tracing::error!(%epoch, "the lease has expired: the guard killed PostgreSQL");
+            wire::Event::DeadlineFired { new_incarnation, .. } => {
+                tracing::error!("the lease has expired: the guard killed PostgreSQL");
                 if self.member.server().is_some() && !self.must_fail {
                     self.context.node.record_incident(Incident::LeaseExpired, clock::wall());
                 }
@@ -342,18 +344,6 @@ impl ControlLoop {
             Some(at) if at <= now => DUE_PAUSE,
             Some(at) => at.since(now).min(MAX_PAUSE),
             None => MAX_PAUSE,
-        }
-    }
-
-    /// Logs the reason for the decision if it has changed.
-    fn log_decision(&mut self) {
-        let decision = self.member.decision();
-        if self.last_reason.as_ref() != Some(&decision.reason) {
-            tracing::info!(member = %self.context.node.me, "{}", decision.reason);
-            self.last_reason = Some(decision.reason.clone());
-        }
-        for action in &decision.actions {
-            tracing::debug!(%action, "action");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The clients of the primary: three figures with their last hour, and the sessions that block others.
+//! The clients of the primary and the lag of the standbys: four figures with their last hour, and the sessions that block others.
 
 use std::fmt::Write as _;
 
@@ -19,7 +19,7 @@ pub(super) fn section(clients: &ClientsPart, visitor: &Visitor) -> Markup {
     html! {
         @if clients.figures.iter().any(is_known) {
             section #clients aria-labelledby="clients-title" {
-                div.heading { h2 #clients-title { "Clients " small { "of the primary, now and in the last hour" } } }
+                div.heading { h2 #clients-title { "Activity " small { "now and in the last hour" } } }
                 div.figures { @for it in &clients.figures { (figure(it)) } }
                 @if !clients.blockers.is_empty() {
                     ul.blockers aria-label="Sessions that block others" { @for it in &clients.blockers { (blocker(it, visitor)) } }
@@ -41,7 +41,7 @@ fn figure(figure: &ClientFigure) -> Markup {
             svg viewBox={ "0 0 " (HISTORY_POINTS) " " (HEIGHT) } preserveAspectRatio="none" aria-hidden="true" {
                 path d=(outline(&figure.history, highest.unwrap_or(0).max(MIN_SCALE))) {}
             }
-            small { @if let Some(highest) = highest { "highest: " (highest) } }
+            small.axis { span { "1 h ago" } @if let Some(highest) = highest { span { "highest: " (highest) } } span { "now" } }
         }
     }
 }

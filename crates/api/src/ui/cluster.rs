@@ -1,5 +1,5 @@
-//! The page about the cluster. It answers, in this order: does the cluster accept writes, what is each member doing, who
-//! led when and why, and what has happened.
+//! The page about the cluster. It answers, in this order: does the cluster accept writes, what is each member doing, can
+//! the data be restored, who led when and why, and what has happened.
 
 use howdah_core::report::overview::Overview;
 use howdah_core::report::{Level, Summary};
@@ -53,22 +53,28 @@ pub fn live_part(overview: &Overview, visitor: &Visitor) -> Markup {
             (clients::section(&overview.clients, visitor))
             div.columns {
                 div {
+                    (safeguards(overview, visitor))
                     (history::terms(overview))
                     @if let Some(leadership) = &overview.leadership { (history::leadership(leadership, overview.now)) }
                 }
                 div {
                     (history::entries(overview))
-                    section #safeguards aria-labelledby="safeguards-title" {
-                        div.heading {
-                            h2 #safeguards-title { "Backups and drills" }
-                            @if visitor.may_operate && overview.has_backups {
-                                a.button href=(action_url("backup", "")) { "Back up" }
-                            }
-                        }
-                        (facts(&overview.safeguards))
-                    }
                 }
             }
+        }
+    }
+}
+
+fn safeguards(overview: &Overview, visitor: &Visitor) -> Markup {
+    html! {
+        section #safeguards aria-labelledby="safeguards-title" {
+            div.heading {
+                h2 #safeguards-title { "Backups and drills" }
+                @if visitor.may_operate && overview.has_backups && overview.has_leader() {
+                    a.button href=(action_url("backup", "")) { "Back up" }
+                }
+            }
+            (facts(&overview.safeguards))
         }
     }
 }

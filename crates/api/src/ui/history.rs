@@ -7,7 +7,7 @@ use howdah_core::message::{duration, precise_duration};
 use howdah_core::report::overview::{Leadership, Overview, OverviewEntry};
 use maud::{Markup, html};
 
-use super::{facts, time, with_code};
+use super::{facts, time, time_of_day, with_code};
 
 /// Short terms and outages get this width, so that they can be seen.
 const MIN_PERCENT: f64 = 0.4;
@@ -33,7 +33,7 @@ pub(super) fn terms(overview: &Overview) -> Markup {
                     span { (member.name) }
                     svg {
                         @for term in terms {
-                            a href={ "?epoch=" (term.epoch) } aria-label={ "Why " (term.leader) " led in epoch " (term.epoch) } {
+                            a href={ "?epoch=" (term.epoch) } aria-label={ "Why " (term.leader) " led from " (time_of_day(term.from, overview.now)) } {
                                 (bar(term.from, term.to.0.saturating_sub(term.from.0), if shown == Some(term.epoch) { "shown" } else { "term" }))
                             }
                         }
@@ -54,7 +54,7 @@ pub(super) fn leadership(leadership: &Leadership, now: WallTime) -> Markup {
     html! {
         section #leadership aria-labelledby="leadership-title" {
             div.heading {
-                h2 #leadership-title { (leadership.title) " " small { "epoch " (leadership.epoch) ", from " (time(leadership.at, now)) " UTC" } }
+                h2 #leadership-title { (leadership.title) " " small { "from " (time(leadership.at, now)) " UTC" } }
             }
             p { (leadership.reason) }
             @if !leadership.ballots.is_empty() {

@@ -16,8 +16,10 @@ pub(super) fn table(overview: &Overview, visitor: &Visitor) -> Markup {
         section #members aria-labelledby="members-title" {
             div.heading {
                 h2 #members-title { "Members " small { "as seen by " (overview.seen_from) } }
-                @if visitor.may_operate {
-                    a.button href=(action_url("switchover", "")) { "Switch over" }
+                @if visitor.may_operate && overview.accepts_commands() {
+                    @if overview.members.iter().any(|member| can_take_over(member, overview)) {
+                        a.button href=(action_url("switchover", "")) { "Switch over" }
+                    }
                     a.button href=(action_url(pause, "")) { (label) }
                 }
             }
@@ -27,13 +29,17 @@ pub(super) fn table(overview: &Overview, visitor: &Visitor) -> Markup {
                     th.number scope="col" { "Lag" } th scope="col" { "Clients" } th scope="col" { "Disk" }
                     @if visitor.may_operate { th scope="col" { span.unseen { "Actions" } } }
                 } }
-                @for member in &overview.members { (rows(member, visitor)) }
+                @for member in &overview.members { (rows(member, overview, visitor)) }
             }
         }
     }
 }
 
-fn rows(member: &MemberRow, visitor: &Visitor) -> Markup {
+fn can_take_over(member: &MemberRow, overview: &Overview) -> bool {
+    overview.has_leader() && !member.leads && !member.cannot_lead
+}
+
+fn rows(member: &MemberRow, overview: &Overview, visitor: &Visitor) -> Markup {
     let clients = |usage: Usage| (usage.used.to_string(), format!("of {}", usage.limit));
     let disk =
         |usage: Usage| (format!("{} %", usage.percent()), format!("of {}", size(usage.limit)));
@@ -49,7 +55,7 @@ fn rows(member: &MemberRow, visitor: &Visitor) -> Markup {
                 td.number.lag data-label="Lag" { @if member.lag.is_empty() { (nothing()) } @else { (member.lag) } }
                 td.usage data-label="Clients" { (gauge(member.load.connections, clients)) }
                 td.usage data-label="Disk" { (gauge(member.load.volume, disk)) }
-                @if visitor.may_operate { td.actions { @if !member.is_witness { (actions(member)) } } }
+                @if visitor.may_operate { td.actions { @if !member.is_witness { (actions(member, overview)) } } }
             }
             @for problem in &member.problems {
                 tr.problem { td colspan=(6 + u8::from(visitor.may_operate)) {
@@ -76,17 +82,19 @@ fn gauge(usage: Option<Usage>, text: impl Fn(Usage) -> (String, String)) -> Mark
     }
 }
 
-fn actions(member: &MemberRow) -> Markup {
+fn actions(member: &MemberRow, overview: &Overview) -> Markup {
     let link = |action: &str, label: &str| {
         html! {
             a href=(action_url(action, &member.name)) aria-label={ (label) ": " (member.name) } { (label) }
         }
     };
     html! {
-        @if member.fenced { (link("unfence", "Unfence")) } @else {
-            @if !member.leads && !member.cannot_lead { (link("switchover", "Make leader")) }
+        @if member.fenced {
+            @if overview.accepts_commands() { (link("unfence", "Unfence")) }
+        } @else {
+            @if can_take_over(member, overview) { (link("switchover", "Make leader")) }
             @if !member.is_unreachable { (link("restart", "Restart")) }
-            (link("fence", "Fence"))
+            @if overview.accepts_commands() { (link("fence", "Fence")) }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The web page (docs/web-page.md). This module renders it, and knows nothing of credentials or of the source of its data:
+//! The web page (docs/monitoring.md). This module renders it, and knows nothing of credentials or of the source of its data:
 //! `rest` serves it on a member, `separate_proxy` on `howdah proxy`, and the command line for `howdah ui`.
 
 mod clients;

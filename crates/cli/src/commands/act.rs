@@ -3,7 +3,6 @@
 use std::io::{IsTerminal, Write};
 
 use howdah_core::report::ClusterReport;
-use howdah_core::text::plain;
 use howdah_rpc::control::Progress;
 use tonic::Streaming;
 
@@ -36,7 +35,8 @@ pub(super) fn confirm(question: &str, how: &Confirm<'_>, yes: bool) -> Result<()
         Confirm::Type(name) => format!("Type the name of the cluster ({name}) to confirm"),
     };
     let mut stderr = std::io::stderr().lock();
-    let asked = write!(stderr, "{question} {hint}: ").and_then(|()| stderr.flush());
+    let asked = write!(stderr, "{} ", output::wrap::fitted(&format!("{question} {hint}:")))
+        .and_then(|()| stderr.flush());
     asked.map_err(Failure::io("cannot ask for confirmation"))?;
     drop(stderr);
     let mut answer = String::new();
@@ -81,7 +81,12 @@ pub(super) fn unknown_member(name: &str) -> Failure {
 
 /// Prints a line, unless the output is JSON or YAML.
 pub(super) fn say(format: Format, line: &str) -> Result<(), Failure> {
-    if format == Format::Table { output::print(&format!("{}\n", plain(line))) } else { Ok(()) }
+    if format != Format::Table {
+        return Ok(());
+    }
+    let mut text = String::new();
+    output::push_line(&mut text, format_args!("{line}"));
+    output::print(&text)
 }
 
 pub(super) fn say_lines(format: Format, text: &str) -> Result<(), Failure> {

@@ -75,7 +75,12 @@ pub(super) fn log_to_stderr(
     let format = format.unwrap_or(configured);
     let log = LogWriter::start(WithFiles::new(std::io::stderr(), config.files.clone()))
         .map_err(|error| Failure::Error(format!("cannot start the thread for the log: {error}")))?;
+    // The names of modules help only to debug, or to tell PostgreSQL's lines from Howdah's.
+    let names_modules = format == LogFormat::Json
+        || config.with_postgresql
+        || filter.max_level_hint() > Some(tracing::Level::INFO.into());
     let builder = tracing_subscriber::fmt()
+        .with_target(names_modules)
         .with_env_filter(filter)
         .with_writer(log.clone())
         .log_internal_errors(false);

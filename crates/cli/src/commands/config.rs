@@ -353,5 +353,5 @@ fn for_people(verdict: &Verdict, is_of_proxy: bool) -> String {
         let purpose = if is_of_proxy { " for `howdah proxy`" } else { "" };
         text += &format!("{}: fine{purpose}\n", verdict.file);
     }
-    text
+    output::wrap::fitted(&text)
 }

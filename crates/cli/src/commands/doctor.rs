@@ -37,7 +37,10 @@ impl DoctorView {
         });
         doctor::for_people(&self.findings)
             + &doctor::left_behind(&self.left_behind)
-            + &output::summary::text(summary.as_ref())
+            + &output::summary::below(
+                self.findings.iter().map(|problem| &*problem.what),
+                summary.as_ref(),
+            )
     }
 }
 

@@ -9,7 +9,7 @@ use crate::output::{self, changes};
 
 #[derive(Debug, clap::Args)]
 pub struct ExplainArgs {
-    /// Epoch to explain (default: the current one)
+    /// The number of a change of leader in `howdah history` (default: the present leader)
     #[arg(default_value_t = 0, hide_default_value = true)]
     pub epoch: u64,
 }

@@ -27,7 +27,7 @@ pub struct FailoverArgs {
     #[arg(long)]
     pub allow_data_loss: bool,
     /// In maintenance mode: confirm that you have checked that the unreachable leader's PostgreSQL is stopped
-    #[arg(long)]
+    #[arg(long, visible_alias = "leader-is-stopped")]
     pub holder_is_stopped: bool,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force")]

@@ -6,7 +6,7 @@ use clap::CommandFactory as _;
 
 use super::Cli;
 
-const GROUPS: [(&str, &str); 8] = [
+pub(crate) const GROUPS: [(&str, &str); 8] = [
     ("Every day", "list doctor top ui psql dsn switchover restart"),
     ("What has happened", "explain events history topology logs audit report"),
     ("Settings", "show-config edit-config apply reload config"),
@@ -19,7 +19,8 @@ const GROUPS: [(&str, &str); 8] = [
 
 /// The command line, with the grouped list in place of clap's own.
 pub fn command_line() -> clap::Command {
-    let command = Cli::command();
+    // A width of 0 turns the line breaks off.
+    let command = Cli::command().term_width(crate::output::wrap::columns().unwrap_or(0));
     let mut list = String::new();
     for (heading, names) in GROUPS {
         let _ = writeln!(list, "\n {heading}");
@@ -28,11 +29,8 @@ pub fn command_line() -> clap::Command {
                 .find_subcommand(name)
                 .and_then(|command| command.get_about())
                 .map(ToString::to_string);
-            let _ = writeln!(
-                list,
-                "  {name:<17} {}",
-                about.as_deref().unwrap_or("Print this text, or the help of a command")
-            );
+            let about = about.as_deref().unwrap_or("Print this text, or the help of a command");
+            crate::output::wrap::push_wrapped(&mut list, &format!("  {name:<17} "), about);
         }
     }
     command.help_template(format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\nCommands:{list}\nOptions:\n{{options}}{{after-help}}"))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use howdah_rpc::control::StatusRequest;
 
 use crate::args::FormatOfPatronictl;
@@ -35,7 +36,10 @@ pub(super) async fn run(global: &Global, args: &ListArgs, tree: bool) -> Result<
         let view = status::StatusView::from(cluster);
         let table = || {
             let members = if tree { status::topology } else { status::list };
-            members(cluster, args.extended) + &summary::text(cluster.summary.as_ref())
+            let shown: Vec<_> =
+                cluster.all_members().flat_map(MemberReport::problem_texts).collect();
+            members(cluster, args.extended)
+                + &summary::below(shown.iter().map(String::as_str), cluster.summary.as_ref())
         };
         let text = if is_stream {
             output::render_next(global.output, &view, table)?

@@ -18,6 +18,7 @@ mod explain;
 mod external_proxies;
 mod failover;
 mod fence;
+pub mod habits;
 pub mod help;
 mod history;
 mod import;
@@ -49,7 +50,6 @@ mod upgrade;
 pub(crate) mod version;
 
 use std::future::Future;
-use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -128,7 +128,7 @@ pub enum Command {
     History(history::HistoryArgs),
     /// Explain the current leader, or why there is none
     #[command(
-        after_long_help = "Examples:\n  howdah explain          # now\n  howdah explain 7        # how epoch 7 began"
+        after_long_help = "Examples:\n  howdah explain          # now\n  howdah explain 7        # number 7 in `howdah history`"
     )]
     Explain(explain::ExplainArgs),
     /// List the events of the cluster
@@ -152,7 +152,7 @@ pub enum Command {
     Switchover(switchover::SwitchoverArgs),
     /// Replace a leader that has failed, or that cannot hand over
     #[command(
-        after_long_help = "Examples:\n  howdah failover --candidate n3\n  howdah failover --holder-is-stopped      # in maintenance mode, if the leader is unreachable"
+        after_long_help = "Examples:\n  howdah failover --candidate n3\n  howdah failover --leader-is-stopped      # in maintenance mode, if the leader is unreachable"
     )]
     Failover(failover::FailoverArgs),
     /// Make a standby cluster accept writes, after its source has stopped
@@ -361,7 +361,7 @@ fn exit_code(result: Result<u8, Failure>) -> ExitCode {
         Err(failure) => {
             if !matches!(failure, Failure::BrokenPipe) {
                 // If stderr is closed, the exit code still reports the failure.
-                let _ = writeln!(std::io::stderr(), "howdah: {failure}");
+                crate::output::report("howdah: ", &failure.to_string());
             }
             ExitCode::from(failure.exit_code())
         }

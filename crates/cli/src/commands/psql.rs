@@ -16,7 +16,17 @@ use crate::client;
 use crate::failure::Failure;
 use crate::output::dsn::{self, Target};
 
+/// psql's own option `-c` takes a statement, or a command such as `\l`.
+fn is_statement(config: &std::path::Path) -> bool {
+    !config.exists() && config.to_string_lossy().contains([' ', '\\'])
+}
+
 pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure> {
+    if global.config.as_deref().is_some_and(is_statement) {
+        let text =
+            "-c names Howdah's configuration; to run a statement, write `howdah psql -- -c SQL`";
+        return Err(Failure::Usage(text.to_owned()));
+    }
     if args.format.is_some() {
         let text = "--format has no effect with `howdah psql`; remove it, or use `howdah dsn` to \
                     print a connection string";

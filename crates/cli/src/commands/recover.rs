@@ -42,7 +42,7 @@ pub struct RecoverArgs {
     #[arg(long)]
     pub allow_async: bool,
     /// In maintenance mode: confirm that you have checked that the lost leader's PostgreSQL is stopped
-    #[arg(long)]
+    #[arg(long, visible_alias = "leader-is-stopped")]
     pub holder_is_stopped: bool,
     /// Do not ask for confirmation
     #[arg(short, long, visible_alias = "force", requires = "named")]

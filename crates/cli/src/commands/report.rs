@@ -25,6 +25,7 @@ use crate::client::{self, Client, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output::{self, changes, history, status, summary};
 
+const JOURNAL: &str = "if a member is not running, read `journalctl -u howdah` on its machine";
 const JOURNAL_LIMIT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
@@ -85,12 +86,16 @@ fn address<'a>(reached: &'a Reached, member: &'a howdah_core::status::MemberRepo
 
 pub(super) async fn logs(global: &Global, args: &LogsArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
-    let reached = client::reach(&endpoints).await?;
+    let reached = client::reach(&endpoints).await.map_err(|failure| match failure {
+        Failure::Error(why) => Failure::Error(format!("{why}; {JOURNAL}")),
+        other => other,
+    })?;
     let name = args.member.as_ref().unwrap_or(&reached.status.answered_by.0);
     let member = reached.status.any_member(name).ok_or_else(|| act::unknown_member(name))?;
     let logs = logs_of(address(&reached, member), &endpoints).await;
-    let logs =
-        logs.map_err(|why| Failure::Error(format!("cannot get the logs of {name}: {why}")))?;
+    let logs = logs.map_err(|why| {
+        Failure::Error(format!("cannot get the logs of {name}: {why}; {JOURNAL}"))
+    })?;
     let last = |text: &str| {
         text.lines()
             .skip(text.lines().count().saturating_sub(args.lines))

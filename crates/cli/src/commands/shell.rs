@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use clap::CommandFactory;
+use clap::{CommandFactory, ValueHint};
 
 use super::Cli;
 use crate::failure::{DONE, Failure};
@@ -24,9 +24,23 @@ pub struct CompletionsArgs {
 
 pub(super) fn completions(args: &CompletionsArgs) -> Result<u8, Failure> {
     let mut text = Vec::new();
-    clap_complete::generate(args.shell, &mut Cli::command(), "howdah", &mut text);
+    clap_complete::generate(
+        args.shell,
+        &mut without_file_names(Cli::command()),
+        "howdah",
+        &mut text,
+    );
     output::print(&String::from_utf8_lossy(&text))?;
     Ok(DONE)
+}
+
+/// A shell offers the names of files for each value without a hint. Paths already have one.
+fn without_file_names(command: clap::Command) -> clap::Command {
+    let hint = |arg: clap::Arg| match arg.get_value_hint() {
+        ValueHint::Unknown if arg.get_action().takes_values() => arg.value_hint(ValueHint::Other),
+        _ => arg,
+    };
+    command.mut_args(hint).mut_subcommands(without_file_names)
 }
 
 pub(super) fn man(args: &ManArgs) -> Result<u8, Failure> {

@@ -1,9 +1,9 @@
 //! Output of `explain` and `events`.
 
-use howdah_core::text::plain;
 use howdah_rpc::control::{Change, Event, ExplainResponse};
 use serde::Serialize;
 
+use super::wrap::push_wrapped;
 use super::{aligned_time, lsn, push_line, table, time};
 
 /// A change of the leader, for programs.
@@ -138,6 +138,14 @@ impl From<&Event> for EventView {
 
 /// An event as a line of text.
 pub fn event(event: &Event) -> String {
-    let text = plain(&event.text);
-    format!("{:24} {:>6}  {:16} {text}\n", aligned_time(event.at_ms), event.index, event.kind)
+    let kind = match &*event.kind {
+        "election-opened" | "ballot" => "election",
+        "elected" | "released" => "leader",
+        "order" => "command",
+        other => other,
+    };
+    let mut text = String::new();
+    let prefix = format!("{:24} {:>6}  {kind:10}  ", aligned_time(event.at_ms), event.index);
+    push_wrapped(&mut text, &prefix, &event.text);
+    text
 }

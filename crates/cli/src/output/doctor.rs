@@ -6,6 +6,7 @@ use howdah_core::report::ProblemReport;
 use serde::Serialize;
 
 use super::push_line;
+use super::wrap::push_wrapped;
 
 /// A problem and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -77,8 +78,12 @@ pub fn for_people(found: &[ProblemView]) -> String {
             "" => "cluster",
             name => name,
         };
-        push_line(&mut text, format_args!("{severity:>7}  {subject}: {}", problem.what));
-        push_line(&mut text, format_args!("         -> {}", problem.remedy));
+        push_wrapped(
+            &mut text,
+            &format!("{severity:>7}  "),
+            &format!("{subject}: {}", problem.what),
+        );
+        push_wrapped(&mut text, "         -> ", &problem.remedy);
     }
     text
 }

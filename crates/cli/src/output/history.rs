@@ -5,7 +5,10 @@ use howdah_rpc::control::{Change, DrillResult, HistoryResponse, Outage};
 use serde::Serialize;
 
 use super::changes::{ChangeView, EventView};
-use super::{aligned_time, lsn, push_line, table, time};
+use super::{aligned_time, lsn, push_line, table_within, time, wrap};
+
+/// The width of the table in a pipe or a file.
+const COLUMNS: usize = 120;
 
 /// An outage without a change of leader, and a drill, have the fields of a change too.
 pub struct Entry<'a> {
@@ -173,25 +176,35 @@ fn duration(outage: &Outage) -> String {
     )
 }
 
+/// What has happened, and what was lost. `howdah explain` says how the new leader was chosen.
+fn reason(Entry { change, outage, .. }: &Entry<'_>) -> String {
+    match outage {
+        Some(outage) if !outage.loss.is_empty() => format!("{}; {}", outage.cause, outage.loss),
+        Some(outage) => outage.cause.clone(),
+        None => change.reason.clone(),
+    }
+}
+
 /// The table has Patroni's columns, and more. With `extended`, the steps of each outage follow.
 pub fn text(entries: &[Entry<'_>], extended: bool) -> String {
-    let row = |Entry { change, outage, .. }: &Entry<'_>| {
-        let cause = outage
-            .map(|outage| &outage.cause)
-            .filter(|cause| change.kind == "election" && **cause != change.reason);
+    let row = |entry: &Entry<'_>| {
+        let change = &entry.change;
+        let is_failover = change.kind == "election" && change.from != change.to;
         vec![
-            change.epoch.to_string(),
+            if entry.is_change() { change.epoch.to_string() } else { String::new() },
             if change.timeline == 0 { String::new() } else { change.timeline.to_string() },
             lsn(change.fork_lsn),
-            change.kind.clone(),
-            aligned_time(change.at_ms),
+            if is_failover { "failover".to_owned() } else { change.kind.clone() },
+            time(change.at_ms / 1000 * 1000),
             change.to.clone(),
-            outage.map(duration).unwrap_or_default(),
-            cause.map_or(change.reason.clone(), |cause| format!("{cause}; {}", change.reason)),
+            entry.outage.map(duration).unwrap_or_default(),
+            reason(entry),
         ]
     };
-    let header = ["Epoch", "TL", "LSN", "Kind", "Timestamp", "New Leader", "Outage", "Reason"];
-    let mut text = table(&header, &entries.iter().map(row).collect::<Vec<_>>(), &[0, 1, 2, 6]);
+    let header = ["No.", "TL", "LSN", "Kind", "Timestamp", "New Leader", "Outage", "Reason"];
+    let rows: Vec<_> = entries.iter().map(row).collect();
+    let mut text =
+        table_within(Some(wrap::columns().unwrap_or(COLUMNS)), &header, &rows, &[0, 1, 2, 6]);
     for outage in entries.iter().filter_map(|entry| entry.outage).filter(|_| extended) {
         text.push('\n');
         push_line(&mut text, format_args!("Outage of {}: {}", duration(outage), outage.cause));
@@ -204,7 +217,7 @@ pub fn text(entries: &[Entry<'_>], extended: bool) -> String {
             events.chain([(outage.began_ms, "writes stopped".to_owned()), ended]).collect();
         steps.sort_by_key(|(at_ms, _)| *at_ms);
         steps.iter().for_each(|(at_ms, step)| {
-            push_line(&mut text, format_args!("  {}  {step}", aligned_time(*at_ms)))
+            wrap::push_wrapped(&mut text, &format!("  {}  ", aligned_time(*at_ms)), step)
         });
     }
     text

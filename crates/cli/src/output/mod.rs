@@ -13,8 +13,9 @@ pub mod progress;
 pub mod settings;
 pub mod status;
 pub mod summary;
+pub mod wrap;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{Cell, CellAlignment, Table};
@@ -41,7 +42,19 @@ pub fn print(text: &str) -> Result<(), Failure> {
 
 /// Prints a warning on stderr. If that is closed, the warning is lost.
 pub fn warn(text: &str) {
-    let _ = writeln!(std::io::stderr(), "howdah: warning: {text}");
+    report("howdah: warning: ", text);
+}
+
+/// Prints a message on stderr. If that is closed, the message is lost.
+pub fn report(prefix: &str, text: &str) {
+    let width = wrap::columns().filter(|_| io::stderr().is_terminal());
+    let message = format!("{prefix}{text}");
+    // A message of several lines has a layout of its own.
+    let lines = wrap::lines(
+        &message,
+        width.filter(|_| !text.contains('\n')).map(|width| width.saturating_sub(2)),
+    );
+    let _ = writeln!(io::stderr(), "{}", lines.join("\n  "));
 }
 
 /// Formats `value` as JSON or YAML, or calls `table` for the text format.
@@ -99,18 +112,39 @@ fn format_error<E: std::fmt::Display>(format: &'static str) -> impl FnOnce(E) ->
 /// Adds a line to `text`. Control characters in the line are escaped, because users can choose parts of it, such as the
 /// names of roles and tags.
 pub(crate) fn push_line(text: &mut String, line: std::fmt::Arguments<'_>) {
-    text.push_str(&plain(&line.to_string()));
-    text.push('\n');
+    let line = line.to_string();
+    let body = line.trim_start_matches(' ');
+    wrap::push_wrapped(text, &line[..line.len() - body.len()], body);
 }
 
-/// A table without borders. `right` contains the indexes of the columns that are aligned to the right.
+/// A table without borders. `right` contains the indexes of the columns that are aligned to the right. On a terminal,
+/// the last column is broken into lines.
 pub fn table(header: &[&str], rows: &[Vec<String>], right: &[usize]) -> String {
+    table_within(wrap::columns(), header, rows, right)
+}
+
+/// Like [`table`], for this number of columns.
+fn table_within(
+    columns: Option<usize>,
+    header: &[&str],
+    rows: &[Vec<String>],
+    right: &[usize],
+) -> String {
+    let last = header.len().saturating_sub(1);
+    let width_of = |nth: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(nth)).map(String::as_str);
+        cells.chain([header[nth]]).map(|cell| plain(cell).chars().count()).max().unwrap_or(0)
+    };
+    // Each cell has a space on both sides.
+    let before_last: usize = (0..last).map(|nth| width_of(nth) + 2).sum();
+    let room = columns.map(|columns| columns.saturating_sub(before_last + 1));
     let mut table = Table::new();
     table.load_style(NOTHING);
     let cell = |(nth, text): (usize, &str)| {
         let alignment =
             if right.contains(&nth) { CellAlignment::Right } else { CellAlignment::Left };
-        Cell::new(plain(text)).set_alignment(alignment)
+        Cell::new(wrap::lines(&plain(text), room.filter(|_| nth == last)).join("\n"))
+            .set_alignment(alignment)
     };
     table.set_header(header.iter().copied().enumerate().map(cell).collect::<Vec<_>>());
     for row in rows {

@@ -208,6 +208,10 @@ fn format_cluster(
         members.iter().map(|(member, depth)| row(member, *depth)).collect();
     let mut text = title(status) + "\n" + &table(HEADER, &rows, RIGHT);
     text += &footer(status);
+    if extended {
+        let name = status.raft_leader.as_ref().map_or("none", MemberName::as_str);
+        push_line(&mut text, format_args!(" Raft leader: {name}"));
+    }
     for (member, _) in members {
         for problem in member.problem_texts() {
             push_line(&mut text, format_args!(" Problem of {}: {problem}", member.name));
@@ -242,19 +246,18 @@ fn pairs(map: &BTreeMap<String, impl std::fmt::Display>, separator: &str) -> Str
 }
 
 fn title(status: &ClusterReport) -> String {
-    let ClusterReport { scope, epoch, voters, .. } = status;
-    let identifier = text(status.system_identifier).unwrap_or("not bootstrapped".to_owned());
-    let data = match status.is_standby_cluster() {
-        true => "standby cluster".to_owned(),
-        false => {
-            format!("{identifier}, epoch {epoch}, timeline {}", status.timeline.unwrap_or_default())
+    let ClusterReport { scope, voters, .. } = status;
+    let data = match status.system_identifier {
+        _ if status.is_standby_cluster() => "standby cluster".to_owned(),
+        Some(identifier) => {
+            format!("{identifier}, timeline {}", status.timeline.unwrap_or_default())
         }
+        None => "not bootstrapped".to_owned(),
     };
-    let raft_leader = status.raft_leader.as_ref().map_or("none", |name| name.as_str());
-    let lost = if voters.has_quorum || voters.lacks_only_a_raft_leader() { "" } else { " (lost)" };
+    let has_majority = voters.has_quorum || voters.lacks_only_a_raft_leader();
+    let lost = if has_majority { "" } else { " (no majority)" };
     format!(
-        "Cluster {scope} ({data})   raft leader: {raft_leader}   quorum \
-         {}/{}{lost}",
+        "Cluster {scope} ({data})   {} of {} voters reachable{lost}",
         voters.reachable, voters.total
     )
 }
@@ -311,8 +314,8 @@ fn footer(status: &ClusterReport) -> String {
         let at = time(at.0);
         push_line(&mut text, format_args!(" Scheduled {kind} {of} {member}{to}: {at}"));
     }
-    if let Some(epoch) = status.open_election {
-        let _ = writeln!(text, " Election in progress for epoch {epoch}");
+    if status.open_election.is_some() {
+        text += " Election in progress\n";
     }
     if !status.voters.has_quorum {
         let member = Some(status.answered_by.as_str()).filter(|name| !name.is_empty());

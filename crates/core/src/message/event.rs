@@ -7,10 +7,12 @@ use crate::cluster::history::event::{
 };
 use crate::cluster::history::incident::{CopyReason, Incident};
 use crate::cluster::{Change, OpenReason};
+use crate::ids::MemberName;
 
-/// The new election quorum, as the continuation of a sentence.
-fn requires(elections: &Quorum) -> String {
-    format!("; a failover now requires the ballots of {elections}")
+/// What commits wait for. The log records the election quorum, from which this follows.
+fn commits_wait_for(elections: &Quorum) -> String {
+    let count = (elections.members.len() + 1).saturating_sub(elections.count);
+    format!("commits now wait for {}", Quorum { count, members: elections.members.clone() })
 }
 
 /// A user often has the name of its role, as in `admin admin (certificate)`. The text then shows the word only once.
@@ -25,7 +27,6 @@ impl Event {
     /// A complete sentence without a full stop.
     pub fn text(&self) -> String {
         let member = &self.member;
-        let epoch = self.epoch;
         use EventDetail as E;
         match &self.detail {
             E::MemberJoined { .. }
@@ -44,23 +45,19 @@ impl Event {
             | E::BootstrapFinished
             | E::StandbyLeaderChosen
             | E::Promoted { .. } => self.first_data(),
-            E::ElectionOpened { reason } => {
-                format!("{member} opened the election of epoch {}: {reason}", epoch.next())
-            }
-            E::BallotCast { position } => {
-                format!("{member} voted in the election of epoch {} at {position}", epoch.next())
-            }
-            E::LeaderElected { opened, choice } => {
-                format!("{member} leads in epoch {epoch}: {opened}; {choice}")
+            E::ElectionOpened { reason } => format!("{member} opened an election: {reason}"),
+            E::BallotCast { position } => format!("{member} voted, with WAL up to {position}"),
+            E::LeaderElected { choice, .. } => {
+                format!("{member} is the new leader: {}", choice.text(member))
             }
             E::LeadershipTransferred { from, shutdown_lsn } => format!(
-                "{member} leads in epoch {epoch}: {from} stopped at {shutdown_lsn} and switched over"
+                "{member} is the new leader: {from} stopped at {shutdown_lsn} and switched over"
             ),
             E::LeadershipReclaimed => {
-                format!("{member} leads in epoch {epoch}: the switchover target did not take over")
+                format!("{member} is the leader again: the switchover target did not take over")
             }
             E::LeaseReleased { reason } => {
-                format!("{member} released the lease of epoch {epoch}: {reason}")
+                format!("{member} stepped down: {reason}")
             }
             E::TimelineStarted { timeline, fork } => {
                 format!("{member} started timeline {timeline} at {fork}")
@@ -90,17 +87,20 @@ impl Event {
                 outage_ended(member, *duration_ms, &cause.text(former))
             }
             E::DrillEnded(drill) => drill.to_string(),
-            E::Upgrade(event) => event.text(member, epoch),
+            E::Upgrade(event) => event.text(member),
             E::Format1 { text, .. } => text.to_string(),
         }
     }
 
     fn first_data(&self) -> String {
         let member = &self.member;
-        let leads = format!("{} leads in epoch {}", self.member, self.epoch);
+        let leads = format!("{member} is the leader");
         match &self.detail {
+            EventDetail::BootstrapStarted { attempt: ..=1 } => {
+                format!("{member} initializes the cluster")
+            }
             EventDetail::BootstrapStarted { attempt } => {
-                format!("{member} provides the cluster's first data (attempt {attempt})")
+                format!("{member} initializes the cluster (attempt {attempt})")
             }
             EventDetail::StandbyLeaderChosen => format!("{member} is the standby leader"),
             EventDetail::Promoted { shutdown: Some(at), .. } => {
@@ -109,7 +109,7 @@ impl Event {
             EventDetail::Promoted { end, .. } => {
                 format!("{leads}: it has the source's WAL up to {end}")
             }
-            _ => format!("{leads}: it has the first data"),
+            _ => format!("{leads}: the cluster begins with its data"),
         }
     }
 
@@ -160,12 +160,10 @@ impl Event {
     fn synchronous(&self) -> String {
         use EventDetail as E;
         match &self.detail {
-            E::ElectionQuorumChanged { elections } => {
-                format!("a failover now requires the ballots of {elections}")
-            }
+            E::ElectionQuorumChanged { elections } => commits_wait_for(elections),
             E::BarrierPassed { lsn, commits, elections } => {
-                let then = elections.as_ref().map(requires).unwrap_or_default();
-                format!("all WAL from before the promotion, up to {lsn}, is on {commits}{then}")
+                let then = elections.iter().map(|next| format!("; {}", commits_wait_for(next)));
+                format!("the WAL up to {lsn} is on {commits}{}", then.collect::<String>())
             }
             E::ReplicationAsynchronous { reason } => {
                 format!("replication is now asynchronous: {reason}")
@@ -227,7 +225,10 @@ impl Change {
             ChangeReason::Bootstrap { position } => {
                 format!("the cluster started with its data, at {position}")
             }
-            ChangeReason::Election { opened, choice } => format!("{opened}; {choice}"),
+            ChangeReason::Election { opened, choice } => {
+                let leader = self.from.as_ref().map_or("the leader", MemberName::as_str);
+                format!("{}; {}", opened.text(leader), choice.text(&self.to))
+            }
             ChangeReason::Switchover { shutdown_lsn } => {
                 let from = self.from.clone().unwrap_or_default();
                 format!("{from} stopped at {shutdown_lsn} and switched over to {}", self.to)
@@ -254,36 +255,36 @@ impl Change {
     }
 }
 
-impl Display for OpenReason {
-    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        f.write_str(match self {
-            OpenReason::LeaseRanOut => "the leader did not renew its lease",
-            OpenReason::Released => "the leader released its lease",
-            OpenReason::GrantUnused => "the new leader did not take over",
-            OpenReason::Operator => "an operator requested a failover",
-            OpenReason::SupportWithdrawn => "the leader fell silent, and its supporters withdrew",
-            OpenReason::LeaderEnded => "the leader's processes ended, and its supporters withdrew",
-        })
+impl OpenReason {
+    fn text(&self, leader: &str) -> String {
+        match self {
+            Self::LeaseRanOut => format!("{leader} did not renew its lease"),
+            Self::Released => format!("{leader} stepped down"),
+            Self::GrantUnused => format!("{leader} did not take over"),
+            Self::Operator => "an operator requested a failover".to_owned(),
+            Self::SupportWithdrawn => format!("{leader} stopped responding"),
+            Self::LeaderEnded => format!("the processes of {leader} ended"),
+        }
     }
 }
 
-impl Display for Choice {
+impl Display for OpenReason {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let at = self.position;
+        let leader = if *self == Self::GrantUnused { "the new leader" } else { "the leader" };
+        f.write_str(&self.text(leader))
+    }
+}
+
+impl Choice {
+    fn text(&self, winner: &MemberName) -> String {
         match self.by {
-            ChosenBy::OnlyEligible => write!(f, "the winner was the only eligible member, at {at}"),
-            ChosenBy::Position => write!(f, "the winner had the most WAL, up to {at}"),
-            ChosenBy::Operator { equals } => {
-                write!(f, "an operator chose the winner among the {equals} members at {at}")
-            }
-            ChosenBy::Replay { equals } => write!(
-                f,
-                "the winner had the least WAL to replay among the {equals} members that reach {at}"
-            ),
+            ChosenBy::OnlyEligible => format!("only {winner} could take over"),
+            ChosenBy::Position => format!("{winner} had the most WAL"),
+            ChosenBy::Operator { .. } => format!("an operator chose {winner}"),
+            ChosenBy::Replay { .. } => format!("{winner} had the least WAL to replay"),
             ChosenBy::Priority { equals } => {
-                write!(
-                    f,
-                    "the winner was first by priority and name among the {equals} members at {at}"
+                format!(
+                    "{equals} members had the same WAL, and {winner} was first by priority and name"
                 )
             }
         }
@@ -293,7 +294,7 @@ impl Display for Choice {
 impl Display for ReleaseReason {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str(match self {
-            Self::EpochEndedByOperator => "an operator ended the epoch",
+            Self::EpochEndedByOperator => "an operator requested a failover",
             Self::InRecoveryAfterPromotion => "PostgreSQL is in recovery although it was promoted",
             Self::PromotionFailed => "PostgreSQL could not be promoted",
             Self::CannotPromise => "the member could not be disconnected from the former leader",
@@ -384,6 +385,6 @@ impl Display for CopyReason {
     }
 }
 
-fn outage_ended(member: &crate::ids::MemberName, duration_ms: u64, cause: &str) -> String {
+fn outage_ended(member: &MemberName, duration_ms: u64, cause: &str) -> String {
     format!("{member} accepts writes after an outage of {}: {cause}", precise_duration(duration_ms))
 }

@@ -17,6 +17,28 @@ impl Outage {
     pub fn cause_text(&self) -> String {
         self.cause.text(&self.from.leader)
     }
+
+    /// A switchover, or another outage that an operator has asked for.
+    pub fn was_planned(&self) -> bool {
+        use OutageCause as C;
+        matches!(self.cause, C::Switchover | C::Upgrade | C::UpgradeUndo | C::Restore)
+    }
+
+    /// `failover from n1 to n2`, or `outage` if the leader has remained.
+    pub fn title(&self) -> String {
+        let (from, to) = (&self.from.leader, &self.to.leader);
+        match self.cause {
+            _ if from == to => "outage".to_owned(),
+            OutageCause::Switchover => format!("switchover from {from} to {to}"),
+            _ if self.was_planned() => format!("change of leader from {from} to {to}"),
+            _ => format!("failover from {from} to {to}"),
+        }
+    }
+
+    /// The cause, the duration and the loss.
+    pub fn account(&self) -> String {
+        format!("{}; writes paused for {}; {}", self.cause_text(), self.duration_text(), self.loss)
+    }
 }
 
 impl OutageCause {
@@ -46,9 +68,9 @@ impl OutageCause {
                 )
             }
             Self::Refused(why) => format!("PostgreSQL on {leader} refused writes ({why})"),
-            Self::Released(reason) => format!("{leader} released its lease ({reason})"),
+            Self::Released(reason) => format!("{leader} stepped down ({reason})"),
             Self::Suspended => format!(
-                "PostgreSQL on {leader} was suspended, because too few members answered its beats"
+                "PostgreSQL on {leader} was suspended, because too few members answered its heartbeats"
             ),
             Self::Switchover => format!("{leader} handed over"),
             Self::FailoverRequested => "an operator requested a failover".to_owned(),

@@ -127,7 +127,7 @@ impl Display for MembershipRefusal {
             Self::LeaderMayWrite(member) => write!(
                 f,
                 "in maintenance mode, PostgreSQL on {member} continues to accept writes; make sure that it is \
-                 stopped, and add --holder-is-stopped"
+                 stopped, and add --leader-is-stopped"
             ),
         }
     }

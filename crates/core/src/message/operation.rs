@@ -84,7 +84,7 @@ impl Display for ProgressStep {
             Self::HandoverRequested { from, to } => {
                 write!(f, "asked {from} to switch over to {to}")
             }
-            Self::EpochEndRequested { epoch } => write!(f, "requested the end of epoch {epoch}"),
+            Self::EpochEndRequested { .. } => f.write_str("asked the leader to step down"),
             Self::ArchiveLeftBehind { bytes } => write!(
                 f,
                 "the archive has {} of WAL that the new leader could not fetch; to read these commits, run \
@@ -126,7 +126,7 @@ impl Display for ProgressStep {
 impl Display for Success {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
-            Self::LeaderChanged { leader, epoch } => write!(f, "{leader} leads in epoch {epoch}"),
+            Self::LeaderChanged { leader, .. } => write!(f, "{leader} leads, and accepts writes"),
             Self::Rebuilt { member } => write!(f, "{member} streams with a new copy of the data"),
             Self::RebuildStarted { member } => write!(f, "{member} has started to copy the data"),
             Self::Restarted { member } => write!(f, "{member} was restarted"),
@@ -390,7 +390,7 @@ Self::NewLeader => f.write_str("no new leader accepts writes yet"),
             }
             Self::Resume => f.write_str(
                 "recorded, but the leader is unreachable and stays in maintenance mode; if its \
-                 PostgreSQL is stopped, use `howdah failover --holder-is-stopped`",
+                 PostgreSQL is stopped, use `howdah failover --leader-is-stopped`",
             ),
             Self::Stop { member } => write!(f, "recorded, but {member} has not stopped yet"),
             Self::Start { member } => write!(f, "recorded, but {member} has not started yet"),
@@ -575,7 +575,7 @@ impl Display for PossibleLoss {
                 )
             }
             Self::NothingWithLeader => f.write_str(
-                "none, because no standby is synchronous, and the election waits for the leader's ballot",
+                "none, because no standby is synchronous, and the election waits for the leader's vote",
             ),
             Self::AllMissingWal => f.write_str("all WAL that the new leader has not received"),
             Self::Asynchronous { allowed_bytes } => write!(

@@ -150,9 +150,7 @@ fn local(reason: &Reason, f: &mut Formatter<'_>) -> Result {
 Reason::KillsStuckQuery => f.write_str("killing PostgreSQL: writes wait for its replay, and the query that holds it back does not end"),
         Reason::StopsWithSwitchover(to) => write!(f, "stopping: switching over to {to}"),
         Reason::StopsPostgres => f.write_str("stopping PostgreSQL"),
-        Reason::StopsAndReleases(epoch) => {
-            write!(f, "stopping: releasing the lease of epoch {epoch}")
-        }
+        Reason::StopsAndReleases(_) => f.write_str("stopping: stepping down as the leader"),
         Reason::Stopped => f.write_str("stopped"),
         Reason::AwaitsOtherServer => {
             f.write_str("waiting to take over the data: stop the PostgreSQL server that uses it, with `pg_ctl stop`")
@@ -203,7 +201,7 @@ fn bootstrap(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             write!(f, "waiting for the members of the new cluster: {known} of {expected} joined")
         }
         Reason::BootstrapAwaitsReport(member) => {
-            write!(f, "waiting for {member}: the contents of its data directory are unknown or cannot be used")
+            write!(f, "waiting until {member} reports an empty or usable data directory")
         }
         Reason::BootstrapConflict => f.write_str(
             "members have data of different clusters, or data that may have diverged: move away all data directories but one",
@@ -213,30 +211,28 @@ fn bootstrap(reason: &Reason, f: &mut Formatter<'_>) -> Result {
             "the standby {member} has the newest data, but also the tag nofailover: remove the tag, or move away its data directory"
         ),
         Reason::BootstrapByOther(member) => {
-            write!(f, "waiting for {member} to provide the cluster's first data")
+            write!(f, "waiting for {member} to initialize the cluster")
         }
-        Reason::BootstrapRunsInitdb => f.write_str("creating the cluster's first data"),
+        Reason::BootstrapRunsInitdb => f.write_str("initializing the cluster"),
         Reason::BootstrapFinishes => {
-            f.write_str("making this member's data the cluster's first data")
+            f.write_str("beginning the cluster with this member's data")
         }
-        _ => f.write_str("requesting to provide the cluster's first data"),
+        _ => f.write_str("offering to initialize the cluster"),
     }
 }
 
 fn election(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     match reason {
         Reason::OpensElection(why) => write!(f, "opening an election: {why}"),
-        Reason::Promises(epoch) => {
-            write!(f, "promising not to acknowledge WAL from before epoch {epoch}")
-        }
+        Reason::Promises(_) => f.write_str("disconnecting from the former leader"),
         Reason::DelaysBallot => {
             f.write_str("an election is open; as the former leader, this member votes last")
         }
-        Reason::Votes(epoch) => write!(f, "voting in the election of epoch {epoch}"),
+        Reason::Votes(_) => f.write_str("voting in the election"),
         Reason::StartsToVote => f.write_str("starting PostgreSQL without a leader, to vote"),
         Reason::ClosesElection(winner) => write!(f, "closing the election: {winner} wins"),
         Reason::ElectionAwaits(member) => {
-            write!(f, "an election is open: waiting for the ballot of {member}")
+            write!(f, "an election is open: waiting for the vote of {member}")
         }
         Reason::AwaitsWal { fetch, .. } => write!(f, "an election is open: {fetch}"),
         Reason::ElectionBlocked(why) => write!(f, "the election cannot be closed: {why}"),
@@ -257,9 +253,7 @@ impl std::fmt::Display for crate::cluster::election::fetch::Fetch {
 
 fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     match reason {
-        Reason::AwaitsLeader(epoch) => {
-            write!(f, "waiting until the leader of epoch {epoch} can be followed")
-        }
+        Reason::AwaitsLeader(_) => f.write_str("waiting for the new leader"),
         Reason::AwaitsPromotion(leader) => {
             write!(f, "waiting for the promotion of {leader} before starting PostgreSQL")
         }
@@ -337,36 +331,28 @@ Reason::QuorumAwaitsCheckpoint => f.write_str("completing a checkpoint, after wh
         Reason::PassesBarrier(commits) => {
             write!(f, "recording that all WAL from before the promotion is on {commits}")
         }
-        Reason::LeadsWithoutStandbys(epoch) => write!(
-            f,
-            "leading in epoch {epoch}; replication is asynchronous, because no synchronous standby is available"
-        ),
+        Reason::LeadsWithoutStandbys(_) => {
+            f.write_str("running as the primary, without a synchronous standby")
+        }
         _ => Ok(()),
     }
 }
 
 fn leader(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     match reason {
-        Reason::EpochEndedByOperator(epoch) => {
-            write!(f, "stepping down: an operator ended epoch {epoch}")
+        Reason::EpochEndedByOperator(_) => {
+            f.write_str("stepping down: an operator requested a failover")
         }
-        Reason::ReleasesPreviousLease(epoch) => write!(
-            f,
-            "releasing the lease of epoch {epoch}: PostgreSQL ended, because the lease expired or Howdah was restarted"
+        Reason::ReleasesPreviousLease(_) => f.write_str(
+            "stepping down: PostgreSQL ended, because the lease expired or Howdah was restarted",
         ),
-        Reason::LeaderPromises(epoch) => {
-            write!(f, "won epoch {epoch}: disconnecting from the former leader")
+        Reason::LeaderPromises(_) => f.write_str("taking over as the leader"),
+        Reason::AwaitsRenewal(_) => {
+            f.write_str("waiting until the majority has confirmed the lease")
         }
-        Reason::AwaitsRenewal(epoch) => {
-            write!(f, "waiting until the lease of epoch {epoch} is renewed")
-        }
-        Reason::Promotes(epoch) => write!(f, "promoting PostgreSQL in epoch {epoch}"),
-        Reason::RestartsInPlace(epoch) => {
-            write!(f, "restarting PostgreSQL as the leader of epoch {epoch}")
-        }
-        Reason::GivesUpLease { epoch, reason } => {
-            write!(f, "releasing the lease of epoch {epoch}: {reason}")
-        }
+        Reason::Promotes(_) => f.write_str("promoting PostgreSQL"),
+        Reason::RestartsInPlace(_) => f.write_str("starting PostgreSQL as the primary"),
+        Reason::GivesUpLease { reason, .. } => write!(f, "stepping down: {reason}"),
         Reason::WrongTimeline { started, reserved } => write!(
             f,
             "killing PostgreSQL: it started timeline {started} instead of timeline {reserved}"
@@ -382,7 +368,7 @@ fn leader(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::ReclaimsLease(from) => {
             write!(f, "reclaiming the lease: {from} has not started to lead")
         }
-        Reason::Leads(epoch) => write!(f, "leading in epoch {epoch}"),
+        Reason::Leads(_) => f.write_str("running as the primary"),
         _ => Ok(()),
     }
 }

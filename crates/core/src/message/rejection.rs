@@ -56,7 +56,7 @@ impl Display for Rejection {
             Self::NoSuchAudit => f.write_str("the audit log has no such entry"),
             Self::CounterExhausted(counter) => write!(f, "the counter of {counter} is exhausted"),
             Self::UnknownMember(member) => write!(f, "member {member} does not exist"),
-            Self::Bootstrap(why) => write!(f, "the cluster's first data: {why}"),
+            Self::Bootstrap(why) => write!(f, "cannot initialize the cluster: {why}"),
             Self::History(why) => write!(f, "the timeline history contradicts the log: {why}"),
             Self::Stale { .. }
             | Self::LeaseState(_)
@@ -124,7 +124,7 @@ fn membership(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
              or {ACCEPT_LOSS}",
             list(names)
         ),
-        Rejection::OtherWinner(member) => write!(f, "a further ballot makes {member} the winner"),
+        Rejection::OtherWinner(member) => write!(f, "a further vote makes {member} the winner"),
         Rejection::MustKeepSite(member) => write!(
             f,
             "{member} cannot change its site while it leads, or is the last server of the active site"
@@ -148,16 +148,14 @@ fn membership(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
 
 fn lease(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
     match rejection {
-        Rejection::Stale { epoch, renewals } => {
-            write!(f, "the leader record has changed: epoch {epoch}, renewal {renewals}")
-        }
+        Rejection::Stale { .. } => f.write_str("the leader or its lease has changed meanwhile"),
         Rejection::LeaseState(LeaseState::Held) => f.write_str("the lease is held"),
         Rejection::LeaseState(LeaseState::Released) => f.write_str("the lease was released"),
         Rejection::LeaseState(LeaseState::Revoked) => f.write_str("the lease was revoked"),
         Rejection::OtherIncarnation(incarnation) => {
             write!(f, "the lease belongs to incarnation {incarnation} of the guard")
         }
-        Rejection::Evicted(epoch) => write!(f, "an operator ended epoch {epoch}"),
+        Rejection::Evicted(_) => f.write_str("an operator requested a failover"),
         Rejection::OtherHolder(member) => write!(f, "{member} holds the lease"),
         Rejection::OtherTimeline { given, reserved } => {
             write!(f, "timeline {given} was started, but timeline {reserved} was reserved")
@@ -168,21 +166,23 @@ fn lease(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
 
 fn election(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
     match rejection {
-        Rejection::NoElection(epoch) => write!(f, "no election is open for epoch {epoch}"),
-        Rejection::ElectionOpen(epoch) => write!(f, "an election is open for epoch {epoch}"),
+        Rejection::NoElection(_) => f.write_str("this election is not open"),
+        Rejection::ElectionOpen(_) => f.write_str("an election is open"),
         Rejection::NoneEligible(candidates) => candidates.fmt(f),
         Rejection::PositionNotReached { member, required, why } => {
-            write!(f, "only {member} has the required WAL ({required}), and it cannot lead")?;
+            write!(
+                f,
+                "only {member} has the required WAL (up to {}), and it cannot lead",
+                required.lsn
+            )?;
             why.as_ref().map_or(Ok(()), |why| write!(f, ": {}", in_election(why)))
         }
         Rejection::VotesMissing { have, need, missing, complete } => {
-            write!(f, "{have} of {need} required ballots of synchronous standbys; ")?;
-            write!(f, "no ballot from {}; ", list(missing))?;
-            write!(
-                f,
-                "the ballot of one member with all acknowledged WAL ({}) would also be sufficient",
-                list(complete)
-            )
+            write!(f, "only {have} of {need} required synchronous standbys have voted, ")?;
+            write!(f, "so acknowledged commits could be lost; ")?;
+            let mut wanted = missing.clone();
+            wanted.extend(complete.iter().filter(|name| !missing.contains(name)).cloned());
+            write!(f, "start {}, or {ACCEPT_LOSS}", super::joined(&wanted, "or"))
         }
         Rejection::LeaderMissing(leaders) => write!(
             f,
@@ -192,15 +192,16 @@ fn election(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
         ),
         Rejection::AcknowledgedMissing(position) => write!(
             f,
-            "commits were acknowledged up to {position}, but no member that has voted has them, so a disk has \
-             lost WAL; start the other members, or {ACCEPT_LOSS}"
+            "commits were acknowledged up to {}, but no member that has voted has them, so a disk has \
+             lost WAL; start the other members, or {ACCEPT_LOSS}",
+            position.lsn
         ),
         Rejection::OtherGeneration(generation) => write!(
             f,
             "the synchronous standbys were changed at the same time (change {generation})"
         ),
-        Rejection::BarrierPending(epoch) => {
-            write!(f, "the standbys do not have all WAL from before epoch {epoch} yet")
+        Rejection::BarrierPending(_) => {
+            f.write_str("the standbys do not have all WAL from before the promotion yet")
         }
         Rejection::NoBarrier => {
             f.write_str("no visibility barrier is pending, or the new timeline is not recorded yet")

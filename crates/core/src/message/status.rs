@@ -60,7 +60,7 @@ impl Display for NotWritable {
                 f.write_str("the recovery waits until the lease of the last leader has expired")
             }
             Self::Recovering(awaited) => Rejection::SurvivorsMissing(awaited.clone()).fmt(f),
-            Self::ElectionOpen(epoch) => write!(f, "an election is open for epoch {epoch}"),
+            Self::ElectionOpen(_) => f.write_str("an election is open"),
             Self::NoLeader { paused: false } => f.write_str("there is no leader"),
             Self::NoLeader { paused: true } => f.write_str(
                 "there is no leader, and maintenance mode prevents an election; run `howdah failover` or `howdah resume`",
@@ -74,7 +74,7 @@ impl Display for NotWritable {
             }
             Self::ChecksFail(leader, problem) => write!(f, "on the leader {leader}, {}", problem.texts().0),
             Self::LeaderSuspended(leader) => {
-                write!(f, "PostgreSQL on {leader} is suspended, because too few members answer its beats")
+                write!(f, "PostgreSQL on {leader} is suspended, because too few members answer its heartbeats")
             }
             Self::CommitsWait { why, waited } => write!(f, "{why} (for {} s)", waited.as_secs()),
             Self::StandbysSilent(standbys) => {

@@ -5,7 +5,7 @@ use std::fmt::{Display, Formatter, Result};
 use super::{duration, list};
 use crate::cluster::ClusterState;
 use crate::cluster::upgrade::{UpgradeConflict, UpgradeEvent, UpgradeFailure};
-use crate::ids::{Epoch, MemberName};
+use crate::ids::MemberName;
 
 impl Display for UpgradeFailure {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -43,7 +43,7 @@ impl Display for UpgradeConflict {
 }
 
 impl UpgradeEvent {
-    pub(super) fn text(&self, member: &MemberName, epoch: Epoch) -> String {
+    pub(super) fn text(&self, member: &MemberName) -> String {
         match self {
             Self::Requested(plan) => {
                 format!(
@@ -67,9 +67,7 @@ impl UpgradeEvent {
                 format!("the upgrade was cancelled, and the old version continues: {cause}")
             }
             Self::Completed { from, to } => {
-                format!(
-                    "{member} leads in epoch {epoch}: PostgreSQL was upgraded from {from} to {to}"
-                )
+                format!("{member} is the leader: PostgreSQL was upgraded from {from} to {to}")
             }
             Self::Analyzed => format!("{member} has collected the statistics after the upgrade"),
             Self::Finished { from } => format!("{member} deletes the data of PostgreSQL {from}"),
@@ -80,9 +78,7 @@ impl UpgradeEvent {
                 format!("the undo was cancelled, and the new version continues: {cause}")
             }
             Self::Undone { to } => {
-                format!(
-                    "{member} leads in epoch {epoch}: the cluster has returned to PostgreSQL {to}"
-                )
+                format!("{member} is the leader: the cluster has returned to PostgreSQL {to}")
             }
         }
     }

@@ -5,7 +5,9 @@ use crate::cluster::history::journal::Severity;
 use crate::cluster::{NODE, ZONE};
 use crate::ids::MemberName;
 use crate::member::reason::Reason;
-use crate::message::{Description, ProblemCode, describe};
+use crate::message::{
+    Description, ProblemCode, UNREACHABLE_WITHOUT_MAJORITY, VOTERS_WILL_RETURN, describe,
+};
 use crate::status::{MemberReport, MemberRole, MemberState, Problem, RaftRole, Reported};
 
 /// A standby whose replay is further behind is reported.
@@ -74,8 +76,21 @@ impl ClusterReport {
             found.extend(problems.iter().map(|problem| ProblemReport::new(problem, Some(member))));
         }
         found.extend(self.different_versions().as_ref().map(of_cluster));
+        found.iter_mut().for_each(|problem| self.fit_remedy(problem));
         found.sort_by_key(|problem| problem.severity);
         found
+    }
+
+    /// Replaces a remedy that would not work in the present state.
+    fn fit_remedy(&self, problem: &mut ProblemReport) {
+        let has_no_majority = !self.voters.has_quorum && !self.voters.lacks_only_a_raft_leader();
+        let at_active_site = self.all_members().filter(|member| self.is_at_leaders_site(member));
+        let remedy = match problem.code {
+            ProblemCode::Unreachable if has_no_majority => UNREACHABLE_WITHOUT_MAJORITY,
+            ProblemCode::OneVoter if at_active_site.count() > 2 => VOTERS_WILL_RETURN,
+            _ => return,
+        };
+        remedy.clone_into(&mut problem.remedy);
     }
 
     /// The problems that keep the cluster from being healthy, errors first.
@@ -342,6 +357,26 @@ mod tests {
             let found = ClusterReport { voters, ..healthy() }.diagnose();
             assert!(found[0].what.contains(expected), "{found:?}");
         }
+    }
+
+    #[test]
+    fn remedies_work_in_the_state_in_which_they_are_shown() {
+        let remedies = |voters| {
+            let mut report = ClusterReport { voters, ..healthy() };
+            report.members[0].raft_role = RaftRole::Voter;
+            report.members[1..]
+                .iter_mut()
+                .for_each(|member| member.state = MemberState::Unreachable);
+            report.diagnose().into_iter().map(|problem| problem.remedy).collect::<String>()
+        };
+        let without_majority = remedies(Voters { reachable: 1, total: 3, has_quorum: false });
+        assert!(
+            without_majority.contains("journalctl") && !without_majority.contains("howdah member")
+        );
+        let after_recovery = remedies(Voters { reachable: 1, total: 1, has_quorum: true });
+        assert!(
+            after_recovery.contains("member replace n2") && !after_recovery.contains("witness")
+        );
     }
 
     #[test]

@@ -103,6 +103,7 @@ struct Interval {
     commits: u32,
     sessions: u32,
     waiting: u32,
+    lag_kb: Option<u32>,
 }
 
 /// The last hour. Each member keeps its own, so that it outlasts a failure of the leader.
@@ -114,7 +115,7 @@ pub struct ClientHistory {
 }
 
 impl ClientHistory {
-    pub fn observe(&mut self, now: BootInstant, clients: Option<&Clients>) {
+    pub fn observe(&mut self, now: BootInstant, clients: Option<&Clients>, lag_bytes: Option<u64>) {
         let number = now.since(BootInstant(0)).as_secs() / HISTORY_STEP.as_secs();
         let passed = number.saturating_sub(std::mem::replace(&mut self.last, number));
         for _ in 0..passed.min(HISTORY_POINTS as u64) {
@@ -124,6 +125,9 @@ impl ClientHistory {
             self.steps.push_back(Interval::default());
         }
         let narrow = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+        if let Some(step) = self.steps.back_mut() {
+            step.lag_kb = step.lag_kb.max(lag_bytes.map(|bytes| narrow(bytes / 1024)));
+        }
         if let Some((step, clients)) = self.steps.back_mut().zip(clients) {
             step.samples += 1;
             step.commits = step.commits.saturating_add(narrow(clients.commits_per_s));
@@ -132,13 +136,15 @@ impl ClientHistory {
         }
     }
 
-    /// The commits per second, the sessions, and those that wait; oldest first. A step without a sample is `None`.
-    pub fn series(&self) -> [Vec<Option<u32>>; 3] {
-        let values: [fn(&Interval) -> u32; 3] =
-            [|step| step.commits / step.samples, |step| step.sessions, |step| step.waiting];
-        values.map(|value| {
-            self.steps.iter().map(|step| (step.samples > 0).then(|| value(step))).collect()
-        })
+    /// The commits per second, the sessions, those that wait, and the lag in kB; oldest first. A step without a sample is `None`.
+    pub fn series(&self) -> [Vec<Option<u32>>; 4] {
+        let values: [fn(&Interval) -> Option<u32>; 4] = [
+            |step| step.commits.checked_div(step.samples),
+            |step| (step.samples > 0).then_some(step.sessions),
+            |step| (step.samples > 0).then_some(step.waiting),
+            |step| step.lag_kb,
+        ];
+        values.map(|value| self.steps.iter().map(value).collect())
     }
 }
 
@@ -151,9 +157,14 @@ mod tests {
         let mut history = ClientHistory::default();
         for (second, commits_per_s, waiting) in [(9000, 10, 7), (9005, 30, 0), (9060, 5, 0)] {
             let clients = Clients { commits_per_s, waiting, ..Clients::default() };
-            history.observe(BootInstant(second * 1_000_000_000), Some(&clients));
+            history.observe(
+                BootInstant(second * 1_000_000_000),
+                Some(&clients),
+                Some(waiting << 20),
+            );
         }
-        let [commits, _, waiting] = history.series();
+        let [commits, _, waiting, lag_kb] = history.series();
+        assert_eq!(lag_kb[HISTORY_POINTS - 3..], [Some(7 << 10), None, Some(0)]);
         assert_eq!(commits[HISTORY_POINTS - 4..], [None, Some(20), None, Some(5)]);
         assert_eq!(waiting[HISTORY_POINTS - 3..], [Some(7), None, Some(0)]);
     }

@@ -1,4 +1,4 @@
-//! Measures outages (docs/outages.md).
+//! Measures outages (docs/monitoring.md).
 //!
 //! A failure is noticed up to `ttl` after it has stopped the writes. Each member therefore keeps the time of the last
 //! evidence that a write could succeed. The member that ends an outage knows both of its ends, and records it.

@@ -127,14 +127,14 @@ impl Guard {
             self.signal_all(Signal::SIGSTOP);
             self.thaw();
             self.release_vip();
-            log!("too few supporters answer, so PostgreSQL is suspended");
+            log!("too few members answer the heartbeats, so PostgreSQL is suspended");
         }
         // The watchdog is set during all the time in which PostgreSQL can run.
         let end = epoch.and_then(|epoch| self.support.ends_at(epoch));
         self.watchdog.set(end.filter(|_| !self.support.is_suspended()), boot_now());
         if change == Some(false) {
             self.signal_all(Signal::SIGCONT);
-            log!("PostgreSQL has support again, and continues");
+            log!("the members answer the heartbeats again, so PostgreSQL continues");
         }
     }
 

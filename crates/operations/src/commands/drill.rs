@@ -1,4 +1,4 @@
-//! Causes a change of leader, and measures it with a client (docs/drills.md).
+//! Causes a change of leader, and measures it with a client (docs/operation.md).
 
 mod client;
 

@@ -71,7 +71,7 @@ pub async fn copy(
         Box::pin(measure(postgres, &from, &to, epoch)).await?;
     }
     let whose = if is_leader { "the leader's" } else { "a standby's" };
-    tracing::info!(%source, %epoch, "copying {whose} data");
+    tracing::info!(%source, "copying {whose} data");
     Ok(match transfer(postgres, (&from, slot, epoch), &to, system).await? {
         Answer::Copied { .. } => Answer::Copied { wal_saved },
         broken => broken,

@@ -301,7 +301,7 @@ mod tests {
         let old =
             Status { facts: Vec::new(), ..encode_status(&full_status(), true, Part::default()) };
         let status = MemberStatus::from(old);
-        assert_eq!(status.reason, Reported::Text("leading in epoch 7".into()));
+        assert_eq!(status.reason, Reported::Text("running as the primary".into()));
         assert_eq!(status.problems, [Reported::Text(Problem::NoSynchronousStandby.to_string())]);
         assert!(status.waiting_commits.is_some_and(|(why, _)| why.to_string().ends_with("(n2)")));
     }

@@ -289,7 +289,11 @@ fn clients(age: u64) -> Clients {
 fn last_hour(now: BootInstant) -> ClientHistory {
     let mut history = ClientHistory::default();
     for age in (1..120).rev() {
-        history.observe(now - HISTORY_STEP * age, Some(&clients(age.into())));
+        history.observe(
+            now - HISTORY_STEP * age,
+            Some(&clients(age.into())),
+            Some(u64::from(age % 7) << 12),
+        );
     }
     history
 }

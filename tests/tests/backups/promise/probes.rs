@@ -113,8 +113,9 @@ async fn new_cluster(world: &mut World, time: &str) -> Result<Outcome> {
     let member = &new.members[0];
     let outcome = wait_for("the first data", || async {
         let log = member.log();
-        if let Some(refusal) =
-            log.lines().find(|line| line.contains("WARN") && line.contains("first data failed"))
+        if let Some(refusal) = log
+            .lines()
+            .find(|line| line.contains("WARN") && line.contains("initializing the cluster failed"))
         {
             return Ok(Err(refusal.to_owned()));
         }

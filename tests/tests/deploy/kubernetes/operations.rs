@@ -131,9 +131,9 @@ pub(super) async fn scale(it: &Release) -> Result<()> {
         "howdah switchover --candidate pg-5 --yes; helm rollback pg; applied",
     ] {
         it.planned("3 to 5 members", "upgrade --set instances=5").await?;
-        it.eventually("howdah list", "quorum 5/5").await?;
+        it.eventually("howdah list", "5 of 5 voters").await?;
         it.planned(&format!("5 to 3 members ({shrink})"), shrink).await?;
-        it.expect("howdah list", "quorum 3/3")?;
+        it.expect("howdah list", "3 of 3 voters")?;
     }
     it.expect("uids pg-{1,2,3}", &pods)?;
     it.run("upgrade --set spread.onePerNode=true").map(drop)

@@ -71,7 +71,7 @@ check_staged_files() {
 # Changes nothing.
 check_machine() {
   for program in howdah systemctl; do
-    command -v $program >/dev/null || refuse "$program is not installed; install the package postgresql-howdah on a machine with systemd"
+    (unset -f howdah; command -v $program >/dev/null) || refuse "$program is not installed; install the package postgresql-howdah on a machine with systemd"
   done
   id postgres >/dev/null 2>&1 || refuse "the user postgres does not exist; install PostgreSQL"
   stage_files
@@ -111,4 +111,12 @@ install_member() {
     pg_ctlcluster "${cluster%/*}" "${cluster#*/}" stop
   done
   prepare_and_start
+}
+
+# The members that are installed later refuse connections until then, so the warning about that would only mislead.
+howdah() {
+  code=0
+  said=$(command howdah "$@" 2>&1) || code=$?
+  printf '%s\n' "$said" | grep -v '^warning: .*raft.partner_addrs: .*Connection refused' || true
+  return $code
 }

@@ -84,7 +84,7 @@ impl std::fmt::Display for Job {
             Job::Stop => "stopping PostgreSQL",
             Job::Restart => "restarting PostgreSQL",
             Job::Kill => "killing PostgreSQL",
-            Job::Initdb => "creating the cluster's first data",
+            Job::Initdb => "initializing the cluster",
             Job::Promise => "disconnecting from the former leader",
             Job::Promote => "promoting PostgreSQL",
             Job::Follow => "connecting to the leader",

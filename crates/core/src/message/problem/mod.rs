@@ -158,6 +158,14 @@ impl Display for Problem {
     }
 }
 
+/// The remedy for an unreachable member while the majority is missing, without which no member can be replaced or removed.
+pub(crate) const UNREACHABLE_WITHOUT_MAJORITY: &str =
+    "check its machine and its gRPC port, and read `journalctl -u howdah` there";
+
+/// The remedy for a single voter in a cluster that has enough members for three, as after `howdah recover`.
+pub(crate) const VOTERS_WILL_RETURN: &str = "start the other members, or replace them with `howdah member replace`; they get \
+                                             their votes back when they have joined";
+
 fn kind_of_ids(is_multixact: bool) -> &'static str {
     if is_multixact { "multixact IDs" } else { "transaction IDs" }
 }

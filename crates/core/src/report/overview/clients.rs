@@ -26,7 +26,7 @@ impl Blocker {
 }
 
 /// The figures are in the order of `ClientHistory::series`.
-pub(super) fn part(clients: Option<&Clients>) -> ClientsPart {
+pub(super) fn part(clients: Option<&Clients>, lag_bytes: Option<u64>) -> ClientsPart {
     let figure = |name: &str, value: fn(&Clients) -> u64| ClientFigure {
         name: name.to_owned(),
         value: clients.map(value),
@@ -48,6 +48,12 @@ pub(super) fn part(clients: Option<&Clients>) -> ClientsPart {
                 ..figure("Sessions", |clients| clients.sessions)
             },
             ClientFigure { level, ..figure("Waiting for a lock", |clients| clients.waiting) },
+            ClientFigure {
+                name: "Replay lag".to_owned(),
+                value: lag_bytes.map(|bytes| bytes / 1024),
+                detail: "kB, on the slowest standby".to_owned(),
+                ..ClientFigure::default()
+            },
         ],
         blockers: clients.iter().flat_map(|clients| &clients.blockers).map(Blocker::row).collect(),
     }

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::OverviewEntry;
+use super::{OutageSpan, OverviewEntry};
 use crate::cluster::history::journal::{Outage, OutageCause};
 use crate::cluster::{
     Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, OpenReason, Operation,
 };
 use crate::ids::WallTime;
-use crate::message::{sentence, user_name};
+use crate::message::{duration, sentence, user_name};
+use crate::status::OpenOutage;
 use crate::text::plain;
 
 const MAX_ENTRIES: usize = 12;
@@ -138,6 +139,25 @@ fn of_outage(state: &ClusterState, outage: &Outage) -> OverviewEntry {
         by: requested_by(state, WallTime(outage.began.0 + outage.duration_ms / 2), stops_writes),
         outage: outage.duration_text(),
         steps,
+    }
+}
+
+pub(super) fn span_until(open: &OpenOutage, now: WallTime) -> OutageSpan {
+    OutageSpan { began: open.began, duration_ms: now.0.saturating_sub(open.began.0) }
+}
+
+pub(super) fn of_running_outage(
+    state: &ClusterState,
+    open: &OpenOutage,
+    now: WallTime,
+) -> OverviewEntry {
+    let leader = open.from.as_ref().map(|term| term.leader.clone()).unwrap_or_default();
+    OverviewEntry {
+        id: "running-outage".to_owned(),
+        at: open.began,
+        text: text(state, &format!("writes have stopped: {}", open.cause.text(&leader)), None),
+        outage: duration(now.since(open.began)),
+        ..OverviewEntry::default()
     }
 }
 

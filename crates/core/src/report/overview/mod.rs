@@ -9,7 +9,7 @@ mod writer;
 pub use entries::headline;
 use serde::{Deserialize, Serialize};
 
-use super::{Level, Summary};
+use super::{Level, Situation, Summary};
 use crate::ids::{Epoch, WallTime};
 use crate::status::{ClientHistory, Load};
 
@@ -20,7 +20,7 @@ pub struct Overview {
     /// The member whose point of view this is.
     pub seen_from: String,
     pub now: WallTime,
-    /// Such as `epoch 7`.
+    /// Such as `timeline 7`.
     pub facts: Vec<String>,
     pub summary: Summary,
     pub members: Vec<MemberRow>,
@@ -42,7 +42,19 @@ pub struct Overview {
     pub may_operate: bool,
 }
 
-/// The clients of the primary.
+impl Overview {
+    /// Without a majority, the only action that works is the restart of a single member.
+    pub fn accepts_commands(&self) -> bool {
+        self.summary.state != Situation::NoMajority.name()
+    }
+
+    /// Whether a leader is there to hand over.
+    pub fn has_leader(&self) -> bool {
+        self.accepts_commands() && self.members.iter().any(|member| member.leads)
+    }
+}
+
+/// The clients of the primary, and the lag of the standbys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClientsPart {

@@ -21,6 +21,12 @@ fn fact(name: &str, value: impl AsRef<str>, level: Level) -> Fact {
     Fact { name: name.to_owned(), value: plain(value.as_ref()), level }
 }
 
+/// The log still names a leader that has failed, or that has lost its majority.
+fn is_leading(member: &MemberReport, report: &ClusterReport) -> bool {
+    let has_majority = report.voters.has_quorum || report.voters.lacks_only_a_raft_leader();
+    member.leads() && member.state != MemberState::Unreachable && (has_majority || report.paused)
+}
+
 /// The problems of a member, except those that its state or the clients already show.
 fn advice_for(member: &MemberReport, problems: &[ProblemReport]) -> Vec<Advice> {
     use ProblemCode::{
@@ -51,23 +57,24 @@ impl ClusterView<'_> {
             state.journal.outages.iter().rev().take_while(|outage| outage.ended() >= since);
         let change =
             state.changes.iter().rfind(|change| epoch == Epoch(0) || change.epoch == epoch);
+        let running = self.own.outage.as_ref().filter(|open| open.from.is_some());
+        let running_entry = running.map(|open| entries::of_running_outage(state, open, now));
+        let has_leader = report.members.iter().any(|member| is_leading(member, &report));
         Overview {
             scope: plain(&report.scope),
             seen_from: plain(report.answered_by.as_str()),
             now,
             facts: facts(&report),
-            clients: super::clients::part(self.clients()),
-            members: report
-                .all_members()
-                .map(|member| self.member_row(member, &report.problems))
-                .collect(),
+            clients: super::clients::part(self.clients(), self.largest_lag_bytes()),
+            members: report.all_members().map(|member| self.member_row(member, &report)).collect(),
             outages: outages
                 .map(|outage| OutageSpan { began: outage.began, duration_ms: outage.duration_ms })
+                .chain(running.iter().map(|open| entries::span_until(open, now)))
                 .collect(),
             terms,
-            leadership: change.map(|change| leadership(state, change)),
+            leadership: change.map(|change| leadership(state, change, has_leader)),
             safeguards: self.safeguards(now),
-            entries: entries::entries(state),
+            entries: running_entry.into_iter().chain(entries::entries(state)).collect(),
             paused: report.pause_wanted,
             has_backups: state.backups.archive.is_some(),
             summary: report.summary.unwrap_or_default(),
@@ -75,8 +82,9 @@ impl ClusterView<'_> {
         }
     }
 
-    fn member_row(&self, member: &MemberReport, all: &[ProblemReport]) -> MemberRow {
-        let problems = advice_for(member, all);
+    fn member_row(&self, member: &MemberReport, report: &ClusterReport) -> MemberRow {
+        let problems = advice_for(member, &report.problems);
+        let leads = is_leading(member, report);
         let is_late = member.age > self.state.settings.timings().leader_late;
         let is_second_primary = self.leader().is_some_and(|leader| *leader != member.name)
             && self.recent_status(&member.name).is_some_and(|status| status.is_primary());
@@ -113,8 +121,12 @@ impl ClusterView<'_> {
             name: plain(member.name.as_str()),
             host: plain(if member.is_witness() { &member.control_address } else { &member.host }),
             page: page(&member.api_url),
-            role: member.role.to_string(),
-            leads: member.leads(),
+            role: if member.leads() && !leads {
+                "Last leader".to_owned()
+            } else {
+                member.role.to_string()
+            },
+            leads,
             is_witness: member.is_witness(),
             fenced: member.fenced,
             is_unreachable: member.state == MemberState::Unreachable,
@@ -137,6 +149,14 @@ impl ClusterView<'_> {
             tags: member.tags.iter().take(MAX_TAGS).map(tag).collect(),
             problems,
         }
+    }
+
+    /// How far the replay of the slowest standby is behind. A standby that is delayed on purpose does not count.
+    pub fn largest_lag_bytes(&self) -> Option<u64> {
+        let members = self.state.members.keys().filter_map(|name| self.member_report(name));
+        let standbys =
+            members.filter(|member| !member.leads() && !member.has_tag("delayed_replay"));
+        standbys.filter_map(|member| Some(member.lag?.replay_bytes)).max()
     }
 
     fn lag_text(&self, member: &MemberReport, is_late: bool) -> String {
@@ -234,7 +254,7 @@ fn facts(report: &ClusterReport) -> Vec<String> {
         .as_ref()
         .and_then(Reported::known)
         .and_then(|synchrony| synchrony.commits.as_ref());
-    let mut facts = vec![format!("epoch {}", report.epoch), format!("timeline {timeline}")];
+    let mut facts = vec![format!("timeline {timeline}")];
     facts.extend(
         version
             .and_then(|member| member.server_version)
@@ -267,7 +287,7 @@ fn terms(state: &ClusterState, now: WallTime) -> Vec<TermSpan> {
     terms
 }
 
-fn leadership(state: &ClusterState, change: &Change) -> Leadership {
+fn leadership(state: &ClusterState, change: &Change, has_leader: bool) -> Leadership {
     let ballots = change.verdicts.iter().map(|verdict| {
         let result = match (&verdict.ineligible, verdict.chosen) {
             (Some(why), _) => why.to_string(),
@@ -294,8 +314,8 @@ fn leadership(state: &ClusterState, change: &Change) -> Leadership {
         ("Timeline", change.timeline.map(|(timeline, fork)| format!("{timeline}, from {fork}"))),
         ("Data loss", loss),
     ];
-    let verb =
-        if state.held().is_some_and(|record| record.epoch == change.epoch) { "is" } else { "was" };
+    let is_latest = state.held().is_some_and(|record| record.epoch == change.epoch);
+    let verb = if is_latest && has_leader { "is" } else { "was" };
     Leadership {
         title: plain(&format!("Why {} {verb} the leader", change.to)),
         epoch: change.epoch,

@@ -13,6 +13,8 @@ use crate::report::{ClusterReport, ProblemReport, Situation, Summary};
 use crate::status::{ClusterView, FailbackStage, MemberReport, MemberState, NotWritable};
 use crate::text::plain;
 
+/// The summary tells of a failover for this long.
+const RECENT: Duration = Duration::from_secs(3600);
 const NO_WRITES: &str = "Not accepting writes";
 const NO_FAILOVER: &str = "A failover may not help, so Howdah does not start one.";
 
@@ -45,6 +47,7 @@ pub(crate) fn summary(
     if matches!(situation, Situation::Paused | Situation::NoCandidate | Situation::MembersDown(_)) {
         details.extend(writer.further_errors(*situation == Situation::Paused));
     }
+    details.extend(writer.recent_failover());
     details.extend(writer.read_only_databases());
     details.extend(writer.failback());
     details.extend(writer.migrations());
@@ -202,6 +205,16 @@ impl Writer<'_> {
             .collect()
     }
 
+    fn recent_failover(&self) -> Option<String> {
+        let outage = self.view.state.journal.outages.back()?;
+        let is_failover = outage.from.leader != outage.to.leader && !outage.was_planned();
+        if !is_failover || self.now.since(outage.ended()) > RECENT {
+            return None;
+        }
+        let ago = self.since(outage.ended());
+        Some(self.sentence(format!("{}, {ago} ago: {}", outage.title(), outage.account())))
+    }
+
     /// This can be intended, so it is not a problem.
     fn read_only_databases(&self) -> Option<String> {
         let names = &self.view.recent_status(self.view.leader()?)?.facts.read_only_databases;
@@ -271,7 +284,9 @@ impl Writer<'_> {
 
     fn initializing(&self) -> Parts {
         let detail = match &self.view.state.bootstrap {
-            Bootstrap::Granted { member, .. } => format!("{member} is providing the first data."),
+            Bootstrap::Granted { member, .. } => {
+                format!("{member} is creating the database cluster.")
+            }
             _ => format!("{}: {}.", self.report.answered_by, self.report.reason),
         };
         parts("Initializing the cluster", vec![detail], "Members without data then get a copy.", "")
@@ -343,8 +358,7 @@ impl Writer<'_> {
         let state = self.view.state;
         let headline = format!("{NO_WRITES}{}", self.outage());
         let Some(open) = &state.election else { return parts(headline, Vec::new(), "", "") };
-        let mut details =
-            vec![format!("An election for epoch {} is open: {}.", open.epoch, open.reason)];
+        let mut details = vec![format!("An election is open: {}.", open.reason)];
         let (voted, missing): (Vec<_>, Vec<_>) =
             state.members.keys().cloned().partition(|name| open.ballots.contains_key(name));
         let have = |names: &[MemberName]| {
@@ -485,14 +499,14 @@ impl Writer<'_> {
         let mut members: Vec<_> = others.clone().filter(relevant).collect();
         // Members that are down come first, because they are usually the reason why the others cannot take over.
         members.sort_by_key(|member| member.state.is_up());
-        let headline =
-            match members.first().filter(|member| member.state == MemberState::Unreachable) {
-                Some(member) => format!(
-                    "Accepting writes; {} is down, and no failover is possible now",
-                    member.name
-                ),
-                None => "Accepting writes; no failover is possible now".to_owned(),
-            };
+        let down = members.iter().filter(|member| member.state == MemberState::Unreachable);
+        let down: Vec<_> = down.map(|member| member.name.clone()).collect();
+        let headline = match down.is_empty() {
+            true => "Accepting writes; no failover is possible now".to_owned(),
+            false => {
+                format!("Accepting writes; {} down, and no failover is possible now", are(&down))
+            }
+        };
         let details = members.into_iter().take(3).map(|member| self.obstacle(member)).collect();
         let fenced = others.clone().find(|member| member.fenced);
         let command = fenced

@@ -36,7 +36,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "WAL cannot be archived, and {count} segments are waiting ({cause})",
             "{remedy}; until then, WAL accumulates in pg_wal on all members"
         }
-        /// One of [two stores](second-store.md) fails or is slow. The other one has the WAL, so `pg_wal` does not grow.
+        /// One of [two stores](backup-stores.md#a-second-store) fails or is slow. The other one has the WAL, so `pg_wal` does not grow.
         StoreBehind = "store_behind", Warning, [PerMember],
         Problem::Backup(Backup::StoreBehind { waiting: count, seconds, cause }) => {
             let time = time(*seconds);

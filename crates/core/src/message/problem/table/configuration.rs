@@ -106,7 +106,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "read its output with `howdah logs {member}`, and repair the script; its next success or `howdah reload` \
              removes this message"
         }
-        /// A [scheduled operation](scheduling.md) has failed, or was skipped.
+        /// A [scheduled operation](operation.md#scheduled-switchovers-and-restarts) has failed, or was skipped.
         ScheduleFailed = "schedule_failed", Warning, [PerMember], Problem::ScheduleFailed { operation, cause } => {
             let operation = operation.request();
             "the scheduled \"{operation}\" was not carried out ({cause})",
@@ -117,7 +117,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "cannot create the role `{name}` for monitoring ({cause})",
             "check its name and password in postgresql.authentication.monitoring, then run `howdah reload`"
         }
-        /// See [Cascading replication](cascading.md).
+        /// See [Cascading replication](slots.md#cascading-standbys).
         UnknownUpstream = "unknown_upstream", ErrorOnLeader, [PerMember], Problem::UnknownUpstream(name) => {
             "the tag replicatefrom names {name}, which is not a member",
             "correct the tag, and run `howdah reload`; until then, this member streams from the leader"

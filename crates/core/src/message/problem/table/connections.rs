@@ -72,13 +72,13 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         BeatsUnanswered = "beats_unanswered", Warning, [PerCluster, WithAnyAbsence, LaterInPlannedWork],
         Problem::BeatsUnanswered(members) => {
             let members = list(members);
-            "the leader's beats get no answer from {members}, so a failover can take as long as ttl",
+            "the leader's heartbeats get no answer from {members}, so a failover can take as long as ttl",
             "permit UDP between the members on the port of raft.self_addr, or run \
              `howdah edit-config -s failover_after=off`"
         }
         /// Another program uses the UDP port, or the guard has an older version.
         NoBeats = "no_beats", Warning, [PerMember], Problem::NoBeats(cause) => {
-            "this member cannot send or answer beats, so a failover can take as long as ttl ({cause})",
+            "this member cannot send or answer heartbeats, so a failover can take as long as ttl ({cause})",
             "free the UDP port of raft.bind_addr; after an upgrade, restart Howdah's service on this member"
         }
     }

@@ -7,7 +7,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         Unreachable = "unreachable", Error, [PerMember, EndsSlowly], Problem::Unreachable(reason) => {
             let reason = if reason.is_empty() { "no status was received" } else { reason.as_str() };
             "unreachable: {reason}",
-            "check that its machine and howdah are running, and that its gRPC port is open; if it will not return, run \
+            "check its machine and its gRPC port, and read `journalctl -u howdah` there; if it will not return, run \
              `howdah member replace {member}` or `howdah member remove {member}`"
         }
         /// The problem ends when the connection has been stable for some minutes.

@@ -52,7 +52,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "{cause}",
             "see the log of its container, and correct `pooler.parameters` or `pooler.resources`"
         }
-        /// It has rejected a [notification](notifications.md), or three attempts have failed.
+        /// It has rejected a [notification](alerts.md#notifications), or three attempts have failed.
         NotificationsFail = "notifications_fail", Warning, [Never], Problem::NotificationsFail(cause) => {
             "the webhook does not accept notifications ({cause})",
             "check the receiver, and the URL and the authorization in the section `notifications`; the next delivery \
