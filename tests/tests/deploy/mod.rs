@@ -7,6 +7,7 @@ mod docker;
 mod image;
 mod kubernetes;
 mod package;
+mod tutorial;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
