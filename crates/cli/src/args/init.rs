@@ -34,7 +34,7 @@ pub struct InitArgs {
     /// Directory of the replicated log on the members
     #[arg(long, value_name = "PATH", default_value = "/var/lib/howdah/raft")]
     pub raft_dir: PathBuf,
-    /// Restore the first data from the backups in this destination, and store new ones there
+    /// Restore the data from the backups in this destination, and store new ones there
     #[arg(long, value_name = "DESTINATION")]
     pub from_backup: Option<String>,
     /// With --from-backup: restore the commits up to this time, which must have an offset or a zone (default: all)
