@@ -212,7 +212,7 @@ fn a_difference_of_the_settings_names_the_commands_that_end_it() {
             };
             let values: BTreeMap<_, _> = values.iter().map(value).collect();
             let archives = values.contains_key("archive_command");
-            let settings = OwnSettings { digest: 0, archives, values: Some(values) };
+            let settings = OwnSettings { archives, values: Some(values), ..OwnSettings::default() };
             cluster.status(member, |status| status.facts.settings = Some(settings));
         }
         let found = cluster.view().settings_problem().map(|problem| problem.texts().1);

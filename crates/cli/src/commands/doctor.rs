@@ -77,6 +77,7 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                     .chain(default_memory(&reached.status))
                     .chain(preferred_member(&reached.status))
                     .chain(no_backups(&reached.status))
+                    .chain(clients_rejected(&reached.status))
                     .chain(reached.status.members.iter().filter_map(withheld_variables));
                 findings.extend(advice.map(|problem| ProblemView::of_cluster(&problem)));
                 if let Some(config) = config.filter(|_| !reached.status.members.is_empty()) {
@@ -110,6 +111,13 @@ fn no_backups(status: &ClusterReport) -> Option<Problem> {
     let leader = status.members.iter().find(|member| member.leads())?;
     let is_own_data = !status.is_standby_cluster();
     (is_own_data && !leader.facts.settings.as_ref()?.archives).then_some(Problem::NoBackups)
+}
+
+fn clients_rejected(status: &ClusterReport) -> Option<Problem> {
+    let leader = status.members.iter().find(|member| member.leads())?;
+    let is_local = ["127.", "[::1]", "localhost:"].iter().any(|host| leader.host.starts_with(host));
+    let rejects = leader.facts.settings.as_ref()?.rejects_other_machines;
+    (rejects && !is_local).then_some(Problem::ClientsRejected)
 }
 
 fn withheld_variables(member: &MemberReport) -> Option<Problem> {

@@ -1,5 +1,6 @@
 //! Changes and versions of the cluster-wide configuration.
 
+use howdah_config::schema::secret::NOT_SHOWN;
 use howdah_core::text::plain;
 use howdah_rpc::control::{ConfigVersion, SettingChange};
 use serde::Serialize;
@@ -46,20 +47,33 @@ fn differences(changes: &[SettingChange]) -> String {
     let mut text = String::new();
     for change in changes {
         let restart = if change.needs_restart { "   (needs a restart)" } else { "" };
-        let sides = [
-            ('-', &change.old, if change.new.is_none() { restart } else { "" }),
-            ('+', &change.new, restart),
-        ];
-        for (sign, value, remark) in sides {
-            for line in value.iter().flat_map(|value| value.split('\n')) {
-                push_line(
-                    &mut text,
-                    format_args!("{sign} {}: {}{remark}", plain(&change.key), plain(line)),
-                );
-            }
+        for (sign, line) in signed_lines(change) {
+            let remark = if sign == '+' || change.new.is_none() { restart } else { "" };
+            push_line(
+                &mut text,
+                format_args!("{sign} {}: {}{remark}", plain(&change.key), plain(line)),
+            );
         }
     }
     text
+}
+
+/// The lines with which both values of a list begin and end have no sign.
+fn signed_lines(change: &SettingChange) -> Vec<(char, &str)> {
+    let [old, new] = [&change.old, &change.new]
+        .map(|value| value.iter().flat_map(|value| value.split('\n')).collect::<Vec<_>>());
+    // A secret can have changed, although both values are shown alike.
+    let may_be_same = |(old, new): &(&&str, &&str)| old == new && !old.contains(NOT_SHOWN);
+    let start = old.iter().zip(&new).take_while(may_be_same).count();
+    let (old_rest, new_rest) = (&old[start..], &new[start..]);
+    let end = old_rest.iter().rev().zip(new_rest.iter().rev()).take_while(may_be_same).count();
+    let parts = [
+        (' ', &old[..start]),
+        ('-', &old_rest[..old_rest.len() - end]),
+        ('+', &new_rest[..new_rest.len() - end]),
+        (' ', &old[old.len() - end..]),
+    ];
+    parts.iter().flat_map(|(sign, lines)| lines.iter().map(|line| (*sign, *line))).collect()
 }
 
 pub fn review(changes: &[SettingChange], warnings: &[String]) -> String {
@@ -77,4 +91,21 @@ pub fn history(versions: &[ConfigVersion]) -> String {
         }
     };
     versions.iter().map(paragraph).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_changed_lines_of_a_list_have_a_sign() {
+        let diff = |old: &str, new: &str| {
+            let (old, new) = (Some(old.to_owned()), Some(new.to_owned()));
+            differences(&[SettingChange { key: "k".into(), old, new, needs_restart: false }])
+        };
+        assert_eq!(diff("a\nc", "a\nb\nc"), "  k: a\n+ k: b\n  k: c\n");
+        assert_eq!(diff("a\na", "a"), "  k: a\n- k: a\n");
+        assert_eq!(diff("1", "2"), "- k: 1\n+ k: 2\n");
+        assert_eq!(diff(NOT_SHOWN, NOT_SHOWN), "- k: (not shown)\n+ k: (not shown)\n");
+    }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::Settings;
+use howdah_pgdata::conf::hba::may_admit_other_machines;
 use serde_json::{Map, Value as Json, json};
 
 use super::{changes, document};
@@ -128,6 +129,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
         check_wal_level(&settings, current, &report);
     }
     check_source(&settings, current, config, &report);
+    check_hba(&settings, current, &report);
     let of_archive = crate::sections::backup::PARAMETERS
         .into_iter()
         .filter(|_| config.is_some_and(|config| config.backup.is_some()));
@@ -181,6 +183,18 @@ fn check_rules(settings: &Settings, report: &Report) {
     let lines = settings.pg_hba.iter().map(|line| ("postgresql.pg_hba".to_owned(), line));
     for (key, _) in parameters.chain(lines).filter(|(_, value)| value.contains(NOT_SHOWN)) {
         error(&key, format!("contains `{NOT_SHOWN}`, but was changed"), "write the whole value");
+    }
+}
+
+/// A script can empty the list by mistake, for example with a variable that is not set.
+fn check_hba(settings: &Settings, current: &Settings, report: &Report) {
+    if may_admit_other_machines(&current.pg_hba) && !may_admit_other_machines(&settings.pg_hba) {
+        report.warn(
+            &Place::Whole,
+            &format!("{PREFIX}postgresql.pg_hba"),
+            "no line is left that admits applications on other machines",
+            "if this is not intended, write the whole list; `howdah config rollback` undoes a change",
+        );
     }
 }
 

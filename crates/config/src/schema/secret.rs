@@ -5,7 +5,7 @@ pub use howdah_pgdata::conf::passfile::Secret;
 /// In `pg_hba` lines, connection strings and commands, a secret follows each of these.
 const BEFORE_SECRET: [&str; 7] =
     ["passwd=", "password=", "pass=", "secret=", "secrets=", "key=", "token="];
-pub(crate) const NOT_SHOWN: &str = "(not shown)";
+pub const NOT_SHOWN: &str = "(not shown)";
 
 /// The text up to its first secret.
 pub(crate) fn without_secrets(text: &str) -> String {

@@ -49,6 +49,9 @@ pub struct OwnSettings {
     pub digest: u32,
     /// The server archives its WAL.
     pub archives: bool,
+    /// No line of `pg_hba` admits an application on another machine.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rejects_other_machines: bool,
     /// To keep the status small, a member sends these only while another one has a different digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub values: Option<BTreeMap<String, OwnValue>>,

@@ -81,6 +81,19 @@ impl HbaMode {
     }
 }
 
+/// Whether these lines of the user can admit an application on another machine. A line that is not understood counts as one that can.
+pub fn may_admit_other_machines(lines: &[String]) -> bool {
+    lines.iter().any(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        match fields[..] {
+            [] | ["local", ..] | [_, "replication", ..] | [.., "reject"] => false,
+            [first, ..] if first.starts_with('#') => false,
+            [_, _, _, address, ..] => !["127.0.0.1/32", "::1/128", "localhost"].contains(&address),
+            _ => true,
+        }
+    })
+}
+
 /// Renders the HBA file. Fails if a value cannot be written safely.
 pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, SettingsError> {
     settings.check()?;

@@ -114,7 +114,7 @@ impl Configuration {
         }
     }
 
-    pub(super) fn configured_hba(&self) -> Vec<String> {
+    pub(crate) fn configured_hba(&self) -> Vec<String> {
         hba_lines(&self.context.state(), &self.own_hba())
     }
 

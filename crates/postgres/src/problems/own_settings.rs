@@ -65,7 +65,11 @@ pub(super) async fn read(
     for row in session.rows(VALUES).await?.iter().flatten() {
         values.extend(own_value(postgres, row)?);
     }
+    let mut hba = postgres.configuration.configured_hba();
     for (list, source, lines) in postgres.configuration.own_access_rules()? {
+        if list == "pg_hba" && source == SettingSource::ServerFile {
+            hba.clone_from(&lines);
+        }
         values.insert(
             list.to_owned(),
             OwnValue { source, shown: None, checksum: checksum(&lines.join("\n")) },
@@ -77,6 +81,7 @@ pub(super) async fn read(
         digest: crc32fast::hash(all.as_bytes()),
         archives: postgres.context.cluster.has_own_archive()
             || session.row(ARCHIVES).await?.flag(0, "the archive")?,
+        rejects_other_machines: !howdah_pgdata::conf::hba::may_admit_other_machines(&hba),
         values: Some(values.into_iter().take(MAX_VALUES).collect()),
     })
 }

@@ -40,6 +40,10 @@ fn mistakes_name_their_key() {
             "{work_mem: 8MB}",
             "work_mem: unknown key; this key belongs to another section: `postgresql.parameters.work_mem`",
         ),
+        (
+            "{backup: {destination_path: /b}}",
+            "backup.destination_path: unknown key; this is not a cluster-wide setting: set `backup.destination_path` in",
+        ),
         ("{postgresql: {parameters: {work_mem: 1}}}", "postgresql.parameters.work_mem: `1` means"),
         (
             "{postgresql: {parameters: {wrok_mem: 8MB}}}",
@@ -91,5 +95,22 @@ fn only_the_lines_of_init_outlast_a_document_without_pg_hba() {
         let current = Settings { pg_hba, ..Settings::default() };
         let edited = edit(&current, Edit::Replace(json!({ "ttl": 10 })), None).unwrap();
         assert_eq!(edited.settings.pg_hba.len(), remaining);
+    }
+}
+
+#[test]
+fn a_change_that_locks_out_all_other_machines_causes_a_warning() {
+    let pg_hba = crate::cluster::INITIAL_HBA.map(str::to_owned).into();
+    let current = Settings { pg_hba, ..Settings::default() };
+    for (lines, locks_out) in [
+        ("''", true),
+        ("null", true),
+        ("[local all all peer, host all all 127.0.0.1/32 md5]", true),
+        ("[host all all all reject, host replication all all md5]", true),
+        ("[host all intern all reject, hostssl app app 10.0.0.0/8 md5]", false),
+    ] {
+        let edited = patched(&current, &format!("{{postgresql: {{pg_hba: {lines}}}}}")).unwrap();
+        let mut warnings = edited.warnings.iter().map(Finding::message);
+        assert_eq!(warnings.any(|text| text.contains("no line is left")), locks_out, "{lines}");
     }
 }

@@ -104,8 +104,14 @@ impl Section<'_> {
             }
             _ => keys::in_another_section(key).map(str::to_owned),
         };
-        let elsewhere =
-            elsewhere.map(|path| format!("this key belongs to another section: `{path}`"));
+        let is_edit = self.report.origin.get() == Origin::Edit;
+        let elsewhere = elsewhere.map(|path| match is_edit && !path.starts_with("bootstrap.") {
+            true => format!(
+                "this is not a cluster-wide setting: set `{path}` in howdah.yml on each member, and run \
+                 `howdah restart --agents`"
+            ),
+            false => format!("this key belongs to another section: `{path}`"),
+        });
         elsewhere.or_else(|| Some(format!("did you mean `{}`?", nearest(key, known)?)))
     }
 }

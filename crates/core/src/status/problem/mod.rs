@@ -407,6 +407,7 @@ pub enum Problem {
     },
     ProgramReplaced(String),
     NoBackups,
+    ClientsRejected,
     /// A value in the configuration that is probably not meant as it is written.
     DoubtfulValue {
         what: String,

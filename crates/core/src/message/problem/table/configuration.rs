@@ -44,8 +44,14 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         DefaultMemory = "default_memory", Advice, [PerMember], Problem::DefaultMemory { memory_mb: size } => {
             let values = memory_options(*size);
             "PostgreSQL has its default of 128 MB for shared_buffers, although each server has {size} MB of memory",
-            "if that memory is meant for one server alone, run `howdah edit-config {values}`; with the chart, \
-             set these in `settings.postgresql.parameters`"
+            "if that memory is meant for one server alone, run `howdah edit-config {values}`; in Kubernetes, \
+             set these in the chart's `settings.postgresql.parameters`"
+        }
+        /// Only `howdah doctor` reports this, unless the leader has a loopback address. See [Change `pg_hba`](cluster-settings.md#change-pg_hba).
+        ClientsRejected = "clients_rejected", Advice, [PerCluster], Problem::ClientsRejected => {
+            "no line of pg_hba admits applications on other machines",
+            "if this is not intended, add a line to `postgresql.pg_hba` with `howdah edit-config`, or find the change with \
+             `howdah config history`, and undo it with `howdah config rollback`"
         }
         /// Only `howdah doctor` reports this, when the member has been ready for an hour. See
         /// [Two data centers](two-data-centers.md#return-to-the-preferred-data-center).
