@@ -136,7 +136,7 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
             global.output,
             &format!("The cluster is now as the file describes it{}.", exceptions(&view)),
         )?;
-        say_lines(global.output, &status.prospect(None, &view.removed_members).to_string())?;
+        say_lines(global.output, &status.outlook(None, &view.removed_members))?;
     }
     output::print(&output::render_one_of_several(global.output, &view, String::new)?)?;
     if changes_unused_hba(&view, status.members.len()) {

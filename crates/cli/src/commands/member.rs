@@ -352,7 +352,7 @@ async fn remove(
     show_cluster(global.output, reached)?;
     say_lines(
         global.output,
-        &format!("Without {}: {}", args.members.join(", "), status.prospect(None, &args.members)),
+        &format!("Without {}: {}", args.members.join(", "), status.outlook(None, &args.members)),
     )?;
     if !args.dry_run {
         let question = format!(

@@ -6,7 +6,8 @@ use crate::cluster::sync::choose::Mode;
 use crate::cluster::{ClusterState, LeaderRecord, LeaseState, MemberRecord, Tags};
 use crate::forecast::Prospect;
 use crate::level::{FEATURE_LEVEL, V0_4_0};
-use crate::status::{MemberReport, RaftRole};
+use crate::status::{MemberReport, MemberState, RaftRole};
+use crate::text::list;
 
 impl ClusterReport {
     /// The state after a member was added or replaced, and others were removed.
@@ -15,6 +16,27 @@ impl ClusterReport {
             !removed.contains(&member.name.0) && added.is_none_or(|new| new.name != member.name)
         };
         self.state_with(self.all_members().filter(stays).chain(added)).prospect()
+    }
+
+    /// [`Self::prospect`] as a text. It assumes that all members are running, so the text first names those that are not.
+    pub fn outlook(&self, added: Option<&MemberReport>, removed: &[String]) -> String {
+        let down: Vec<_> = self
+            .all_members()
+            .filter(|member| member.state == MemberState::Unreachable)
+            .map(|member| &member.name)
+            .filter(|name| !removed.contains(&name.0) && added.is_none_or(|new| new.name != **name))
+            .collect();
+        let prospect = self.prospect(added, removed);
+        match down[..] {
+            [] => prospect.to_string(),
+            [name] => format!(
+                "{name} is still down; start it, or run `howdah member replace {name}`. Only then does this hold:\n{prospect}"
+            ),
+            _ => format!(
+                "{} are still down; start them, or run `howdah member replace` for each. Only then does this hold:\n{prospect}",
+                list(down)
+            ),
+        }
     }
 
     /// The state after a move to this site; `None` if it has no server.
@@ -71,6 +93,20 @@ mod tests {
     use super::*;
     use crate::cluster::sites::SITE;
     use crate::status::MemberRole;
+
+    #[test]
+    fn the_outlook_names_the_members_that_are_still_down() {
+        let member =
+            |name: &str, state| MemberReport { name: name.into(), state, ..Default::default() };
+        let running = |name| member(name, MemberState::Running);
+        let down = |name| member(name, MemberState::Unreachable);
+        let members = vec![down("n1"), running("n2"), down("n3")];
+        let report = ClusterReport { leader: Some("n2".into()), members, ..Default::default() };
+        let new = running("n1");
+        assert!(report.outlook(Some(&new), &[]).starts_with("n3 is still down"));
+        assert!(report.outlook(None, &[]).starts_with("n1, n3 are still down"));
+        assert!(!report.outlook(Some(&new), &["n3".to_owned()]).contains("still down"));
+    }
 
     #[test]
     fn each_layout_names_the_next_step() {

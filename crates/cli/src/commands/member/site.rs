@@ -47,12 +47,8 @@ pub(super) fn outlook(
     }
     let site = status.site_of(&member.tags);
     let is_new = status.all_members().all(|other| status.site_of(&other.tags) != site);
-    let prospect = status.prospect(Some(&member), &[]);
-    if is_new {
-        format!("{prospect}\n{name} begins the new site {site}.")
-    } else {
-        prospect.to_string()
-    }
+    let prospect = status.outlook(Some(&member), &[]);
+    if is_new { format!("{prospect}\n{name} begins the new site {site}.") } else { prospect }
 }
 
 /// A further site changes the voters, so a slip of the keyboard must not create one.
