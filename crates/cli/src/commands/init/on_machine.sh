@@ -60,6 +60,10 @@ unused_cluster() {
 check_staged_files() {
   sed -i "s|$home/tls/|$stage/tls/|g" "$stage/howdah.yml"
   install -d -o postgres -m 0700 "$stage/new"
+  # A store in a directory that the installation creates.
+  for parent in "${raft_dir%/*}" "${data_dir%/*}"; do
+    [ -d "$parent/" ] || sed -i "s|\(destination_path: *[\"']\{0,1\}\)$parent/|\1$stage/new/|" "$stage/howdah.yml"
+  done
   [ -d "${raft_dir%/*}/" ] || export HOWDAH_RAFT_DATA_DIR="$stage/new/raft"
   [ -d "${data_dir%/*}/" ] || export HOWDAH_POSTGRESQL_DATA_DIR="$stage/new/data"
   if [ -n "$(unused_cluster)" ]; then
