@@ -126,6 +126,6 @@ pub(super) fn remote(
         })
     };
     find().ok_or_else(|| {
-        BackupError(format!("{name} is not a reachable member with a section `backup`"))
+        BackupError(format!("{name}, which has the store, is down or has no section `backup`"))
     })
 }

@@ -138,8 +138,44 @@ async fn the_commands_work_and_print_what_the_page_shows() -> Result<()> {
         };
         println!("# {command}\n{}", output.with_context(|| command.clone())?);
     }
-    drop(machines);
+    // The machine with the store is lost. Neither its data directory nor the store exists on the new one.
+    drop(machines.remove(2));
+    std::fs::remove_dir_all(shell.test_env.dir.join(net.name(3)))?;
+    let new = SystemdMachine::boot_system(system.as_ref(), &net.name(3), &shell.test_env).await?;
+    repair(&shell, &machines[2]).await?;
+    drop((machines, new));
     shell.passed()
+}
+
+/// Follows docs/troubleshooting.md: replaces `n3`, begins a new archive, and notices a mistake in `pg_hba`.
+async fn repair(shell: &Shell, application: &SystemdMachine) -> Result<()> {
+    let until = async |command: &str, wanted: &str| {
+        wait_up_to(command, SETTLE, || async {
+            let output = run(shell, application, command)?;
+            ensure!(form(&output).contains(wanted), "{output}");
+            Ok(())
+        })
+        .await
+    };
+    until("ssh 10.0.0.3 pg_isready", "accepting").await?;
+    until("howdah list", "unreachable").await?;
+    run(
+        shell,
+        application,
+        "scp postgresql-howdah_*.deb 10.0.0.3:/tmp/howdah.deb; ssh 10.0.0.3 apt-get install -y /tmp/howdah.deb
+         howdah member replace n3=10.0.0.3 --install",
+    )?;
+    until("howdah doctor", "`howdah restart --agents`, which begins a new archive").await?;
+    run(
+        shell,
+        application,
+        "for n in 1 2 3; do ssh 10.0.0.$n sed -i s/backups$/backups2/ /etc/howdah/howdah.yml; done
+         howdah restart --agents --yes",
+    )?;
+    until("howdah backup list", "Recoverable: since").await?;
+    let output = run(shell, application, "howdah edit-config --yes -s postgresql.pg_hba=")?;
+    ensure!(output.contains("no line is left"), "{output}");
+    until("howdah doctor", "no line of pg_hba admits applications").await
 }
 
 #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use howdah_core::cluster::backup::catalog::{Backup, Flaw, Segments};
+use howdah_core::message::ARCHIVE_MISSING;
 use howdah_core::{Lsn, Position, Timeline, WallTime};
 use howdah_pgdata::wal::saved_wal::segment_of;
 use jiff::Timestamp;
@@ -111,9 +112,9 @@ pub(super) fn stanza(json: &str) -> Result<Stanza> {
     let json = json.replace(char::is_control, " ");
     let stanza = serde_json::from_str::<Vec<Stanza>>(&json).map_err(unexpected)?.pop();
     let missing = || {
-        let text = "the store does not have the archive; mount its volume or, if the archive is lost, set another \
-                    destination_path";
-        BackupError(text.to_owned())
+        BackupError(format!(
+            "{ARCHIVE_MISSING}; mount its volume or, if the archive is lost, set another destination_path"
+        ))
     };
     let stanza = stanza.ok_or_else(missing)?;
     match stanza.repo.iter().find(|repo| !READABLE.contains(&repo.status.code)) {

@@ -39,8 +39,7 @@ pub async fn preview<'a>(
     let install = &install.map_err(|why| BackupError(why.to_string()))?;
     // The leader has all WAL that is not archived yet.
     let runner = state.held().map_or(&node.me, |record| &record.holder).clone();
-    let unable =
-        || BackupError(format!("{runner} is not a reachable member with a section `backup`"));
+    let unable = || BackupError(format!("{runner} is down, or has no section `backup`"));
     let runner_facts =
         node.with_view(|view| view.backup_facts().remove(&runner)).ok_or_else(unable)?;
     let (is_archived, archived) = flush(node).await;

@@ -46,7 +46,7 @@ pub struct RunnerArgs {
 #[command(group(ArgGroup::new("action").required(true)))]
 #[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct RestoreArgs {
-    /// Restore the commits up to this time, which must have an offset or a zone or a zone: '2030-05-01 14:30:00+02'
+    /// Restore the commits up to this time, which must have an offset or a zone: '2030-05-01 14:30:00+02'
     #[arg(long, value_name = "TIME", value_parser = time, group = "action")]
     pub at: Option<Timestamp>,
     /// Restore the WAL up to this position

@@ -170,13 +170,16 @@ fn labeled_lines(plan: &RecoverResponse) -> Vec<(&'static str, String)> {
     };
     let loss = match plan.last_commit_ms {
         at if at > 0 && !plan.loses_nothing => format!("all commits after {}", output::time(at)),
+        _ if plan.loses_nothing => {
+            "only what the lost members have accepted since that contact".to_owned()
+        }
         _ => format!("{}, and whatever the lost members have accepted since", plan.possible_loss),
     };
     lines.extend([
         ("Lost", plan.lost.join(", ")),
         ("Last contact with a majority", contact),
         ("May be lost", loss),
-        ("Kept", "settings, tokens, history, backups and their key".to_owned()),
+        ("Kept", "settings, tokens, history, and the key of the backups".to_owned()),
     ]);
     lines
 }

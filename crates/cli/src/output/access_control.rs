@@ -115,6 +115,29 @@ fn shortened(text: &str) -> String {
 }
 
 pub fn audit(views: &[AuditView]) -> String {
+    match super::wrap::columns() {
+        Some(_) => narrow_audit(views),
+        None => wide_audit(views),
+    }
+}
+
+/// For a terminal: all long texts are in the last column, which is broken into lines.
+fn narrow_audit(views: &[AuditView]) -> String {
+    let row = |view: &AuditView| {
+        let details = [
+            ("", shortened(&view.what)),
+            (", from ", view.from.clone()),
+            (", through ", view.through.clone()),
+            (": ", view.text.clone()),
+        ];
+        let known = details.into_iter().filter(|(_, value)| !value.is_empty());
+        let what = known.map(|(before, value)| before.to_owned() + &value).collect();
+        vec![view.at.clone(), shortened(&view.who), view.outcome.to_owned(), what]
+    };
+    table(&["When", "Who", "Outcome", "What"], &views.iter().map(row).collect::<Vec<_>>(), &[])
+}
+
+fn wide_audit(views: &[AuditView]) -> String {
     let row = |view: &AuditView| {
         let cells = [&view.at, &view.who, &view.from, &view.through, &view.what, view.outcome];
         cells.map(shortened).into_iter().chain([view.text.clone()]).collect()
@@ -146,6 +169,8 @@ mod tests {
         };
         let shown = audit(&[AuditView::from(&entry)]);
         assert!(shown.contains("alice") && shown.contains("open"), "{shown}");
+        let narrow = narrow_audit(&[AuditView::from(&entry)]);
+        assert!(narrow.contains("switch over to n3, from 10.0.0.9:4711, through n2\n"), "{narrow}");
         let ended = AuditEntry { ended: true, done: false, text: "refused".into(), ..entry };
         assert!(audit(&[AuditView::from(&ended)]).contains("not done"));
     }

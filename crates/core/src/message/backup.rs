@@ -24,7 +24,9 @@ impl Display for Done {
             Self::BackedUp { label, stored_bytes } => {
                 write!(f, "{label} takes {} MB in the store", stored_bytes.div_ceil(1 << 20))
             }
+            Self::Verified { backups: 1 } => f.write_str("1 backup and its WAL are intact"),
             Self::Verified { backups } => write!(f, "{backups} backups and their WAL are intact"),
+            Self::Expired { backups: 1 } => f.write_str("1 backup was removed"),
             Self::Expired { backups } => write!(f, "{backups} backups were removed"),
             Self::Drilled { label, last_commit, recovery_ms, .. } => write!(
                 f,

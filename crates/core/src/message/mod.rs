@@ -28,7 +28,7 @@ mod upgrade;
 
 use crate::cluster::history::event::Quorum;
 use crate::text::{list, standbys};
-pub use problem::{Announce, DEFINITIONS, Definition, ProblemCode, SeverityRule};
+pub use problem::{ARCHIVE_MISSING, Announce, DEFINITIONS, Definition, ProblemCode, SeverityRule};
 pub(crate) use problem::{Description, UNREACHABLE_WITHOUT_MAJORITY, VOTERS_WILL_RETURN, describe};
 pub(crate) use procedure::steps_in_progress;
 pub(crate) use standby_cluster::for_standby_leader;

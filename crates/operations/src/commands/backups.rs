@@ -208,7 +208,7 @@ impl BeginTask {
         };
         let runner = node.with_view(|view| match named(&request.member) {
             Some(name) if view.backup_facts().contains_key(&name) => Ok(name),
-            Some(_) => Err(refused("this is not a reachable member with a section `backup`")),
+            Some(_) => Err(refused("this member is unknown or down, or has no section `backup`")),
             None => Ok(choose_runner(view, backup, config.tls.is_some(), (&task, 1))
                 .unwrap_or_else(|| node.me.clone())),
         })?;

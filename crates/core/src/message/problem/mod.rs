@@ -195,16 +195,24 @@ fn more_databases(count: usize) -> String {
     if count == 0 { String::new() } else { format!(" (and {count} more)") }
 }
 
-/// `cause` is a message of pgBackRest or of the operating system.
-fn store_remedy(cause: &str) -> &'static str {
-    if cause.contains("Read-only file system") {
-        return "under systemd, run `systemctl edit howdah` on each member, add the store's directory to `ReadWritePaths=` \
-                in the section [Service], and run `systemctl restart howdah`; otherwise, mount its volume for writing";
-    }
-    if cause.contains("Permission denied") {
-        return "make the store's directory writable for the user that runs PostgreSQL";
-    }
-    "check that the store is reachable, accepts this member's credentials and has free space"
+/// How the error begins if a store answers, but is empty.
+pub const ARCHIVE_MISSING: &str = "the store does not have the archive";
+
+/// What to try before the general remedy for a store; empty for most causes. `cause` is a message of pgBackRest or of the
+/// operating system.
+fn store_remedy(cause: &str) -> String {
+    let remedy = if cause.contains(ARCHIVE_MISSING) {
+        "mount the store's volume; if the archive is lost, set another `destination_path` in howdah.yml on each member, \
+         and run `howdah restart --agents`, which begins a new archive"
+    } else if cause.contains("Read-only file system") {
+        "under systemd, run `systemctl edit howdah` on each member, add the store's directory to `ReadWritePaths=` in the \
+         section [Service], and run `systemctl restart howdah`; otherwise, mount its volume for writing"
+    } else if cause.contains("Permission denied") {
+        "make the store's directory writable for the user that runs PostgreSQL"
+    } else {
+        return String::new();
+    };
+    format!("{remedy}; if that does not help, ")
 }
 
 /// The usual starting values for a dedicated server.

@@ -32,9 +32,10 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// [Backup stores](backup-stores.md#when-the-store-moves-or-fails).
         NotArchiving = "not_archiving", Error, [PerCluster],
         Problem::Backup(Backup::NotArchiving { waiting: count, cause }) => {
-            let remedy = store_remedy(&cause.0);
+            let _first = store_remedy(&cause.0);
             "WAL cannot be archived, and {count} segments are waiting ({cause})",
-            "{remedy}; until then, WAL accumulates in pg_wal on all members"
+            "{_first}check that the store is reachable, accepts this member's credentials and has free space; until then, WAL \
+             accumulates in pg_wal on all members"
         }
         /// One of [two stores](backup-stores.md#a-second-store) fails or is slow. The other one has the WAL, so `pg_wal` does not grow.
         StoreBehind = "store_behind", Warning, [PerMember],
@@ -53,8 +54,9 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "stop the copy, and then run `howdah switchover`, which begins a higher timeline"
         }
         StoreUnusable = "store_unusable", ErrorOnLeader, [PerMember], Problem::Backup(Backup::StoreUnusable(cause)) => {
+            let _first = store_remedy(&cause.0);
             "this member cannot read the backups, and could not archive WAL as the leader ({cause})",
-            "check its credentials for the store, or its mount; a directory must be shared by all members, unless \
+            "{_first}check its credentials for the store, or its mount; a directory must be shared by all members, unless \
              backup.host is set"
         }
         OtherDestination = "other_destination", ErrorOnLeader, [PerMember],
@@ -115,8 +117,9 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "check that the members may delete files in the store, and then run `howdah backup expire`"
         }
         BackupFailed = "backup_failed", Error, [PerCluster], Problem::Backup(Backup::Failed { task: backup, cause }) => {
+            let _first = store_remedy(&cause.0);
             "the last {backup} failed ({cause})",
-            "check that the store is reachable, accepts the members' credentials and has free space, then run \
+            "{_first}check that the store is reachable, accepts the members' credentials and has free space, then run \
              `howdah backup run`"
         }
         /// A backup is more than an hour overdue, for example because of maintenance mode.

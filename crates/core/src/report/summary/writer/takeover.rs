@@ -66,7 +66,7 @@ impl Writer<'_> {
             Some(name) => format!(", because {name} has {} of WAL to replay", size(bytes)),
             None if is_last_resort => ", although it is not fit to lead".to_owned(),
             None if is_cautious => {
-                ", because a recent stall has extended failover_after".to_owned()
+                ", because the members wait longer after a machine has stalled recently".to_owned()
             }
             None => String::new(),
         };
