@@ -50,7 +50,7 @@ pub(super) async fn templates_alone(shell: &Shell) -> Result<()> {
     ))?;
     it.run("howdah switchover --candidate git-3 --yes || [ $(leader) = git-3 ]")?;
     let line = format!("sync {values},pooler.parameters.pool_mode=fast,instances=1; applied");
-    it.tolerating("commits do not wait").planned("3 members to 1, without a hook", &line).await?;
+    it.planned("3 members to 1, without a hook", &line).await?;
     it.run(&format!("sync {values},instances=1; applied"))?;
     it.planned("1 member to 3", &format!("sync {values}; applied")).await?;
     it.eventually("howdah doctor", "No problems").await?;
