@@ -5,10 +5,7 @@ use howdah_rpc::control::{Change, DrillResult, HistoryResponse, Outage};
 use serde::Serialize;
 
 use super::changes::{ChangeView, EventView};
-use super::{aligned_time, lsn, push_line, table_within, time, wrap};
-
-/// The width of the table in a pipe or a file.
-const COLUMNS: usize = 120;
+use super::{aligned_time, lsn, push_line, table, time, wrap};
 
 /// An outage without a change of leader, and a drill, have the fields of a change too.
 pub struct Entry<'a> {
@@ -203,8 +200,7 @@ pub fn text(entries: &[Entry<'_>], extended: bool) -> String {
     };
     let header = ["No.", "TL", "LSN", "Kind", "Timestamp", "New Leader", "Outage", "Reason"];
     let rows: Vec<_> = entries.iter().map(row).collect();
-    let mut text =
-        table_within(Some(wrap::columns().unwrap_or(COLUMNS)), &header, &rows, &[0, 1, 2, 6]);
+    let mut text = table(&header, &rows, &[0, 1, 2, 6]);
     for outage in entries.iter().filter_map(|entry| entry.outage).filter(|_| extended) {
         text.push('\n');
         push_line(&mut text, format_args!("Outage of {}: {}", duration(outage), outage.cause));

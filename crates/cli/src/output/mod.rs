@@ -120,16 +120,6 @@ pub(crate) fn push_line(text: &mut String, line: std::fmt::Arguments<'_>) {
 /// A table without borders. `right` contains the indexes of the columns that are aligned to the right. On a terminal,
 /// the last column is broken into lines.
 pub fn table(header: &[&str], rows: &[Vec<String>], right: &[usize]) -> String {
-    table_within(wrap::columns(), header, rows, right)
-}
-
-/// Like [`table`], for this number of columns.
-fn table_within(
-    columns: Option<usize>,
-    header: &[&str],
-    rows: &[Vec<String>],
-    right: &[usize],
-) -> String {
     let last = header.len().saturating_sub(1);
     let width_of = |nth: usize| {
         let cells = rows.iter().filter_map(|row| row.get(nth)).map(String::as_str);
@@ -137,7 +127,7 @@ fn table_within(
     };
     // Each cell has a space on both sides.
     let before_last: usize = (0..last).map(|nth| width_of(nth) + 2).sum();
-    let room = columns.map(|columns| columns.saturating_sub(before_last + 1));
+    let room = wrap::columns().map(|columns| columns.saturating_sub(before_last + 1));
     let mut table = Table::new();
     table.load_style(NOTHING);
     let cell = |(nth, text): (usize, &str)| {
