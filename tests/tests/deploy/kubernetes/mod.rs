@@ -140,7 +140,7 @@ fn scenarios() -> Result<()> {
             println!("{scenario} has failed: {why:#}\n{}", shell.run(state).unwrap_or_default());
             failed.push(scenario);
             shared = None;
-            shell.run("helm list -q | xargs -r helm uninstall --wait; kubectl delete statefulsets,pods,jobs,secrets,pvc --all --timeout 2m")?;
+            shell.run("helm list -q | xargs -r helm uninstall --wait=legacy; kubectl delete statefulsets,pods,jobs,secrets,pvc --all --timeout 2m")?;
             continue;
         }
         println!("{scenario} has passed in {} s", began.elapsed().as_secs());

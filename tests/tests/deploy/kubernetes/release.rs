@@ -83,8 +83,9 @@ impl Release {
         Self(shell)
     }
 
+    /// The default way to wait, since Helm 4.1, sometimes fails on objects that are still being deleted.
     pub fn uninstall(&self) -> Result<()> {
-        self.run("helm uninstall $NAME --wait --cascade foreground").map(drop)
+        self.run("helm uninstall $NAME --wait=legacy --cascade foreground").map(drop)
     }
 
     pub fn client(&self, service: &str) -> Result<Config> {
