@@ -60,6 +60,9 @@ async fn dropped_database_and_changed_roles_do_not_prevent_a_failover() -> Resul
     let third = cluster.fail_leader().await?;
     two_standbys_stream(&cluster).await?;
     administer(&cluster.members[third], "ALTER ROLE postgres LOGIN")?;
+    // The check of the databases logs in like a client, so it has the superuser's settings.
+    cluster.wait_for_problem(third, "not_installed").await?;
+    administer(&cluster.members[third], "ALTER ROLE postgres RESET session_preload_libraries")?;
     for index in 0..3 {
         cluster.wait_for_no_problem(index).await?;
     }

@@ -66,7 +66,12 @@ async fn replace_files_of_one_member(cluster: &Cluster, other: &Path) -> Result<
         fs::write(member.dir.join("tls/ca.crt"), fs::read(env.dir.join("pki/ca.crt"))?)?;
     }
     cluster.wait_for_problem(0, "the files of n2, n3 have other CAs").await?;
-    cluster.wait_for_no_problem(1).await?;
+    wait_for("n2 only differs from the leader in shared_buffers", || async {
+        let troubles = cluster.status().await?.members.swap_remove(1).troubles;
+        ensure!(troubles.iter().all(|text| text.contains("from '20MB'")), "{troubles:?}");
+        Ok(())
+    })
+    .await?;
     let has_copy = |index: usize| {
         cluster.members[index].data.with_extension("tls").join("last-valid").exists()
     };
