@@ -94,8 +94,13 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
     cluster.wait_for_problem((leader + 1) % 3, "is still in use").await?;
     drop(subscriber);
     cluster.start(leader)?;
-    for member in &cluster.members {
-        superuser_gets(member, NAMES, &slots_except(&cluster, member)).await?;
+    // On a standby, PostgreSQL 19 can invalidate the copy of the last logical slot instead of dropping it.
+    let valid = format!(
+        "{NAMES} s WHERE NOT to_jsonb(s) @> '{{\"synced\": true, \"invalidation_reason\": \"wal_level_insufficient\"}}'"
+    );
+    for (index, member) in cluster.members.iter().enumerate() {
+        superuser_gets(member, &valid, &slots_except(&cluster, member)).await?;
+        cluster.wait_for_no_problem(index).await?;
     }
     cluster.check_logs()
 }

@@ -135,7 +135,13 @@ pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Pr
             || state.settings_history.slots.contains_key(&slot.name);
         slot.synced || is_permanent || slot.failover && of_leader.contains(&slot.name)
     };
-    let mut unused = probe.slots.iter().filter(|slot| !slot.physical && !slot.active);
+    // When the leader drops its last logical slot, PostgreSQL 19 can invalidate the copy before it has removed it. That copy
+    // retains nothing, and cannot be dropped on a standby.
+    let is_obsolete = |slot: &Slot| {
+        probe.in_recovery && slot.synced && slot.is_lost() && !of_leader.contains(&slot.name)
+    };
+    let mut unused =
+        probe.slots.iter().filter(|slot| !slot.physical && !slot.active && !is_obsolete(slot));
     let slot = unused.find(|slot| slot.is_lost() || probe.in_recovery && !is_copy(slot))?;
     Some(Problem::LogicalSlotUnusable { slot: slot.name.clone(), on_standby: probe.in_recovery })
 }

@@ -86,6 +86,10 @@ impl Slots {
             let dropped = self.drop_slot(name).await;
             match find(&session.probe().await?, name) {
                 None if dropped.is_ok() => self.record_slot(&state, name, false),
+                // It retains nothing, and stays until PostgreSQL synchronizes slots again.
+                Some(slot) if slot.synced && slot.is_lost() => {
+                    self.record_slot(&state, name, false)
+                }
                 Some(slot) if slot.active && slot.is_usable() && dropped.is_ok() => {
                     problem =
                         Some(Problem::Slot { slot: name.clone(), what: SlotProblem::NotDropped });
