@@ -84,7 +84,7 @@ async fn two_servers_and_a_witness_fail_over_and_are_recovered() -> Result<()> {
     let gone = format!("{},w", cluster.members[old].name);
     let plan = wait_for("the plan", || async { cluster.howdah(&["recover", "--dry-run"]) });
     let plan = plan.await?;
-    ensure!(plan.contains("May be lost: no commit"), "{plan}");
+    ensure!(plan.contains("May be lost: only what the lost members have accepted since"), "{plan}");
     cluster.howdah(&["recover", "--yes", "--lost", &gone])?;
     wait_for_ack_after(&writer, Instant::now()).await?;
     ensure!(cluster.howdah(&["show-config"])? == settings, "the settings have changed");
