@@ -99,7 +99,7 @@ pub(super) async fn backups(shell: &Shell) -> Result<()> {
     copy.run(
         "sql rw 'DROP TABLE t'
          kubectl exec svc/postgres-cluster-rw -- pg_dump -Fc linkdb |
-           kubectl exec -i svc/restored-rw -- pg_restore --single-transaction -d linkdb",
+           kubectl exec -i svc/restored-rw -- pg_restore -1 --clean --if-exists -d linkdb",
     )?;
     has_rows(&copy, "{1,2,3}").await?;
     it.uninstall().and(copy.uninstall())
