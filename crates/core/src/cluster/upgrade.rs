@@ -92,6 +92,9 @@ pub struct Previous {
     pub archive: Option<Archive>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_archive: Option<Archive>,
+    /// See [`Backups::foreign_timeline`](crate::cluster::backup::Backups::foreign_timeline).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_timeline: Option<Timeline>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use crate::cluster::{
     Bootstrap, ChangeKind, ClusterState, EventDetail, SyncRecord, SyncState, Timelines,
 };
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, WallTime};
-use crate::level::{V0_4_0, V0_5_0, Versioned};
+use crate::level::{V0_4_0, V0_5_0, V0_6_0, Versioned};
 use crate::safety_rules::safety_rules;
 use crate::text::{Diagnostic, clip};
 
@@ -217,13 +217,7 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
         Some(bundle) if state.is_ready_for(&attempt) => bundle.clone(),
         _ => return Err(Rejection::Upgrade(UpgradeConflict::NotReady)),
     };
-    let previous = Previous {
-        system_identifier: state.system_identifier().ok_or(OUTDATED)?,
-        timelines: state.timelines.clone(),
-        archive_group: state.archive_group(),
-        archive: state.backups.archive.clone(),
-        other_archive: state.backups.other_archive.clone(),
-    };
+    let previous = facts_for_undo(state)?;
     let UpgradePlan { from, to, .. } = attempt.plan;
     let reason = ChangeReason::Upgrade { from, to };
     let mut change = change_of(state, ChangeKind::Upgrade, &record.holder, at, reason);
@@ -252,6 +246,19 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
     state.upgrades.last =
         Some(Upgraded { id, plan, at, bundle, ready, previous, way_back, is_analyzed });
     Ok((record.holder, UpgradeEvent::Completed { from, to }))
+}
+
+/// What the state says about the present data, and must say again after an undo.
+fn facts_for_undo(state: &ClusterState) -> Result<Previous, Rejection> {
+    let knows_field = state.feature_level >= V0_6_0;
+    Ok(Previous {
+        system_identifier: state.system_identifier().ok_or(OUTDATED)?,
+        timelines: state.timelines.clone(),
+        archive_group: state.archive_group(),
+        archive: state.backups.archive.clone(),
+        other_archive: state.backups.other_archive.clone(),
+        foreign_timeline: if knows_field { state.backups.foreign_timeline } else { None },
+    })
 }
 
 /// Records the election quorum for the new data. Each member that has linked its files has all commits, so any of them can
@@ -285,11 +292,12 @@ fn change_system(state: &mut ClusterState, system_identifier: u64, previous: Opt
     state.sync = SyncState::Async { since: state.epoch(), generation: state.sync.generation() + 1 };
     state.acknowledged = None;
     let Backups { key, key_exported, begun, .. } = std::mem::take(&mut state.backups);
-    let (archive, other_archive) = previous
-        .map(|previous| (previous.archive.clone(), previous.other_archive.clone()))
-        .unwrap_or_default();
-    state.backups =
-        Backups { archive, other_archive, key, key_exported, begun, ..Backups::default() };
+    state.backups = Backups { key, key_exported, begun, ..Backups::default() };
+    if let Some(previous) = previous {
+        state.backups.archive = previous.archive.clone();
+        state.backups.other_archive = previous.other_archive.clone();
+        state.backups.foreign_timeline = previous.foreign_timeline;
+    }
     state.end_recovery();
     if let Some(recovery) = &mut state.recovery {
         recovery.archived = None;

@@ -3,10 +3,13 @@ use crate::cluster::backup::{
     ArchiveProgress, BACKUP, BackupCommand, BackupConflict, Done, RestorePlan, Run, StoreTask,
     Target,
 };
-use crate::cluster::command::{CloseElection, Command, Outcome, Rejection, SetFence};
-use crate::cluster::{ClusterState, LeaderRecord, LeaseState, MemberRecord};
+use crate::cluster::command::{
+    AdvanceUpgrade, CloseElection, Command, Outcome, Rejection, SetFence, UpgradeChange,
+};
+use crate::cluster::upgrade::{Bundle, UpgradePlan};
+use crate::cluster::{Bootstrap, ClusterState, LeaderRecord, LeaseState, MemberRecord};
 use crate::ids::*;
-use crate::level::FEATURE_LEVEL;
+use crate::level::{FEATURE_LEVEL, V0_5_0, V0_6_0};
 use crate::text::Diagnostic;
 
 const START: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
@@ -318,6 +321,46 @@ fn the_cluster_never_uses_the_number_of_a_foreign_timeline() {
         [1, 2, 18, 35].map(|number| state.is_foreign_in_archive(Timeline(number))),
         [false, true, true, false]
     );
+}
+
+/// Upgrades the cluster, with n3 as the keeper.
+fn upgrade(state: &mut ClusterState) {
+    let plan = UpgradePlan { keeper: Some("n3".into()), ..UpgradePlan::default() };
+    advance_upgrade(state, 1, UpgradeChange::Request { epoch: state.epoch(), plan });
+    let bundle = Bundle { system_identifier: 2, ..Bundle::default() };
+    advance_upgrade(state, 1, UpgradeChange::Converted(bundle));
+    for member in ["n1", "n2", "n3"].map(MemberName::from) {
+        advance_upgrade(state, 1, UpgradeChange::Answer { member, result: Ok(DataId::default()) });
+    }
+    advance_upgrade(state, 1, UpgradeChange::Complete);
+}
+
+fn undo_upgrade(state: &mut ClusterState) {
+    advance_upgrade(state, 2, UpgradeChange::Undo);
+    state.leader.as_mut().unwrap().state = LeaseState::Released;
+    advance_upgrade(state, 2, UpgradeChange::CompleteUndo(Incarnation::default()));
+}
+
+fn advance_upgrade(state: &mut ClusterState, id: u64, change: UpgradeChange) {
+    let index = state.events.back().map_or(1, |event| event.index + 1);
+    let outcome = state.apply(index, AdvanceUpgrade::new(id, change).into());
+    assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
+}
+
+/// At the earlier level, all members must forget it, because the members of that version do.
+#[test]
+fn a_foreign_timeline_is_known_again_after_an_upgrade_is_undone() {
+    for (feature_level, is_known) in [(V0_5_0, false), (V0_6_0, true)] {
+        let bootstrap = Bootstrap::Done { system_identifier: 1 };
+        let mut state = ClusterState { feature_level, bootstrap, ..cluster() };
+        let timeline = Timeline(18);
+        apply(&mut state, BackupCommand::AvoidTimeline { epoch: Epoch(1), timeline });
+        assert!(state.is_foreign_in_archive(timeline));
+        upgrade(&mut state);
+        assert!(!state.is_foreign_in_archive(timeline), "the new version has a new archive");
+        undo_upgrade(&mut state);
+        assert_eq!(state.is_foreign_in_archive(timeline), is_known, "level {feature_level}");
+    }
 }
 
 #[test]
