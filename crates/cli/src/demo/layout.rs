@@ -1,11 +1,10 @@
-//! Directories, ports and configuration files of the demo.
+//! Directories and configuration files of the demo.
 //!
 //! Only root and the user that PostgreSQL runs as can read secrets: the members' directories have mode 0700. A new top
 //! directory has mode 0755, so that this user can enter it if root has started the demo.
 
 use std::fs::{self, Permissions};
 use std::io::Write;
-use std::net::TcpListener;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role
 use nix::unistd::{Uid, User};
 use rand::RngExt as _;
 
+use super::ports::Ports;
 use crate::args::{DemoArgs, SyncArg};
 use crate::client::{self, Endpoints};
 use crate::failure::Failure;
@@ -34,6 +34,8 @@ pub(crate) struct Layout {
     pub(crate) timings: Timings,
     pub(crate) mode: SyncArg,
     endpoints: Endpoints,
+    /// Keeps other demos from taking the members' ports.
+    _ports: Ports,
 }
 
 /// What the configurations of all members have in common.
@@ -97,7 +99,8 @@ impl Layout {
         let access = client::access_in_dir(&dir.join(KEYS), Some(SCOPE))?;
         let endpoints = Endpoints::new(addresses, access);
         let timings = Timings::new(profile, ttl);
-        let layout = Layout { dir, members, user, password, timings, mode, endpoints };
+        let layout =
+            Layout { dir, members, user, password, timings, mode, endpoints, _ports: ports };
         for member in &layout.members {
             layout.write_member(member, profile, &ca)?;
         }
@@ -295,28 +298,6 @@ fn member_yaml(member: &MemberLayout, shared: &Shared<'_>) -> String {
     file.yaml()
 }
 
-/// Finds free ports. For each kind of port, the search begins at another number.
-#[derive(Default)]
-struct Ports {
-    taken: Vec<u16>,
-}
-
-impl Ports {
-    /// Returns the next free port of the range that begins with `first`.
-    fn next(&mut self, first: u16) -> Result<u16, Failure> {
-        let free = |port: &u16| {
-            !self.taken.contains(port) && TcpListener::bind(("127.0.0.1", *port)).is_ok()
-        };
-        let port = (first..first.saturating_add(400)).find(free).ok_or_else(|| {
-            Failure::Error(format!(
-                "no free port from {first} on; stop the programs that use these ports"
-            ))
-        })?;
-        self.taken.push(port);
-        Ok(port)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -357,15 +338,5 @@ mod tests {
         assert_eq!(config.bootstrap.settings.synchronous_mode, Mode::Quorum);
         assert_eq!(config.postgresql.data_dir, Path::new("/d o/n/data"));
         assert_eq!(config.raft.partner_addrs, ["127.0.0.1:7432", "127.0.0.1:7434"]);
-    }
-
-    #[test]
-    fn ports_in_use_are_skipped() {
-        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = taken.local_addr().unwrap().port();
-        let mut ports = Ports::default();
-        let first = ports.next(port).unwrap();
-        assert!(first > port);
-        assert!(ports.next(port).unwrap() > first, "one port was handed out twice");
     }
 }

@@ -5,6 +5,7 @@
 
 mod layout;
 mod members;
+mod ports;
 mod process;
 mod report;
 mod roles;
