@@ -65,6 +65,15 @@ fn json(cluster: &Cluster, code: i32, args: &[&str]) -> Result<Value> {
     serde_json::from_str(&text).with_context(|| text)
 }
 
+/// The advice with this code, as JSON. It is empty if there is none.
+fn advice_of_doctor(cluster: &Cluster, code: &str) -> Result<String> {
+    let output = cluster.howdah_command(&["doctor", "-o", "json"]).output()?;
+    let view: Value = serde_json::from_slice(&output.stdout)?;
+    let findings = view["findings"].as_array().context("no findings")?;
+    let advice = findings.iter().filter(|found| found["code"] == code && found["advice"] == true);
+    Ok(advice.map(Value::to_string).collect())
+}
+
 async fn state_of(cluster: &Cluster, index: usize) -> Result<String> {
     Ok(cluster.status().await?.members[index].state.clone())
 }
@@ -272,6 +281,8 @@ async fn reload_applies_parameters_and_reports_pending_restarts(
     cluster.members[leader].parameters =
         "    work_mem: 7MB\n    max_prepared_transactions: 3\n".to_owned();
     cluster.configure()?;
+    let advice = advice_of_doctor(cluster, "reload_needed")?;
+    ensure!(advice.contains(&format!("reload {name}")) && advice.contains("work_mem"), "{advice}");
     let view = json(cluster, 0, &["reload", &name])?;
     let has = |key: &str, value: &str| view[0][key].to_string().contains(value);
     ensure!(has("applied", "work_mem") && has("needs_restart", "max_prepared"), "{view}");
@@ -290,6 +301,8 @@ async fn reload_applies_parameters_and_reports_pending_restarts(
         cluster.members[leader].psql("SHOW max_prepared_transactions")? == "3",
         "the restart did not apply the parameter"
     );
+    let advice = advice_of_doctor(cluster, "reload_needed")?;
+    ensure!(advice.is_empty(), "{advice}");
     // The cluster keeps the settings with which it was created.
     cluster.options.synchronous_mode = Some("on".to_owned());
     cluster.configure()?;
@@ -306,6 +319,8 @@ async fn reload_applies_parameters_and_reports_pending_restarts(
     cluster.configure()?;
     let text = expect(cluster, 1, &["reload", &name])?;
     ensure!(text.contains("wrok_mem"), "{text}");
+    let advice = advice_of_doctor(cluster, "configuration_not_loadable")?;
+    ensure!(advice.contains("wrok_mem"), "{advice}");
     ensure!(
         cluster.members[leader].psql("SHOW work_mem")? == "7MB",
         "a part of the invalid file was applied"

@@ -9,10 +9,12 @@ use std::path::Path;
 
 use howdah_config::{Config, ConfigError, Finding, Place, SeparateProxyConfig, Sources};
 use howdah_core::report::ClusterReport;
-use howdah_core::status::MemberState;
+use howdah_core::status::{MemberReport, MemberState};
 use howdah_guard::environment;
 use howdah_pki::TlsStore;
-use howdah_rpc::control::{ConfigHistoryRequest, EditConfigRequest, GetConfigRequest};
+use howdah_rpc::control::{
+    ConfigHistoryRequest, EditConfigRequest, GetConfigRequest, GetConfigResponse,
+};
 use serde::Serialize;
 
 use crate::args::{CheckArgs, ConfigCommand, Global};
@@ -288,17 +290,18 @@ async fn cluster_settings(endpoints: &Endpoints) -> Result<serde_json::Value, Fa
     if status.members.is_empty() {
         return Err(Failure::Refused("the cluster has no members yet".to_owned()));
     }
-    document(&client.get_config(GetConfigRequest {}).await?.into_inner().json)
+    document(&client.get_config(GetConfigRequest::default()).await?.into_inner().json)
 }
 
 /// Asks each server for its configuration. Members that do not answer are left out.
 pub(super) async fn configurations<'a>(
     status: &'a ClusterReport,
     endpoints: &Endpoints,
-) -> Vec<(&'a howdah_core::status::MemberReport, howdah_rpc::control::GetConfigResponse)> {
+    request: GetConfigRequest,
+) -> Vec<(&'a MemberReport, GetConfigResponse)> {
     let mut all = Vec::new();
     for member in status.members.iter().filter(|member| member.state != MemberState::Unreachable) {
-        let ask = async |client: &mut Client| client.get_config(GetConfigRequest {}).await;
+        let ask = async |client: &mut Client| client.get_config(request).await;
         all.extend(
             client::ask_one(&member.control_address, endpoints, ask)
                 .await
@@ -313,7 +316,7 @@ pub(super) async fn overrides(
     status: &ClusterReport,
     endpoints: &Endpoints,
 ) -> Vec<(String, BTreeMap<String, String>)> {
-    let all = configurations(status, endpoints).await.into_iter();
+    let all = configurations(status, endpoints, GetConfigRequest::default()).await.into_iter();
     all.filter_map(|(member, answer)| {
         Some((
             member.name.0.clone(),

@@ -7,7 +7,8 @@ use howdah_core::Problem;
 use howdah_core::cluster::history::journal::Severity;
 use howdah_core::report::{AppliedLog, ClusterReport, Summary, different_states};
 use howdah_core::status::MemberReport;
-use howdah_rpc::control::{ConfigHistoryRequest, LogRequest};
+use howdah_core::text::Diagnostic;
+use howdah_rpc::control::{ConfigHistoryRequest, GetConfigRequest, GetConfigResponse, LogRequest};
 use serde::Serialize;
 
 use super::config::{FindingView, configurations, document, running_agent};
@@ -71,7 +72,7 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                 }
                 let logs = logs(&reached.status, &endpoints).await;
                 findings.extend(different_states(&logs).iter().map(ProblemView::of_cluster));
-                let advice = differences(&reached.status, &endpoints)
+                let advice = configuration_advice(&reached.status, &endpoints)
                     .await
                     .into_iter()
                     .chain(default_memory(&reached.status))
@@ -125,10 +126,32 @@ fn withheld_variables(member: &MemberReport) -> Option<Problem> {
     (!names.is_empty()).then(|| Problem::VariablesWithheld { member: member.name.clone(), names })
 }
 
+async fn configuration_advice(status: &ClusterReport, endpoints: &Endpoints) -> Vec<Problem> {
+    let answers = configurations(status, endpoints, GetConfigRequest { compare_files: true }).await;
+    let unloaded = answers.iter().flat_map(|(member, answer)| unloaded_changes(member, answer));
+    unloaded.chain(differences(&answers)).collect()
+}
+
+/// What someone has changed in the member's files, but has not put in force.
+fn unloaded_changes(member: &MemberReport, answer: &GetConfigResponse) -> Vec<Problem> {
+    let changes = answer.unloaded.clone().unwrap_or_default();
+    let mut found = Vec::new();
+    if !changes.error.is_empty() {
+        let cause = Diagnostic(changes.error);
+        found.push(Problem::NotLoadable { member: member.name.clone(), cause });
+    }
+    for (keys, needs_restart) in [(changes.needs_reload, false), (changes.needs_restart, true)] {
+        if !keys.is_empty() {
+            found.push(Problem::NotLoaded { member: member.name.clone(), keys, needs_restart });
+        }
+    }
+    found
+}
+
 /// Compares each member that may lead with the leader.
-async fn differences(status: &ClusterReport, endpoints: &Endpoints) -> Vec<Problem> {
-    let answers = configurations(status, endpoints).await.into_iter();
+fn differences(answers: &[(&MemberReport, GetConfigResponse)]) -> Vec<Problem> {
     let all: Vec<(_, BTreeMap<String, String>)> = answers
+        .iter()
         .filter_map(|(member, answer)| {
             Some((member, serde_json::from_str(&answer.common_json).ok()?))
         })

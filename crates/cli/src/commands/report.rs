@@ -127,7 +127,7 @@ async fn of_cluster(collected: &mut Collected, client: &mut Client) {
         "explain.txt",
         explained.map(|explain_response| changes::explain(explain_response.get_ref())),
     );
-    let settings = client.get_config(GetConfigRequest {}).await.map_err(why);
+    let settings = client.get_config(GetConfigRequest::default()).await.map_err(why);
     let settings = settings.and_then(|get_config_response| {
         super::config::document(&get_config_response.get_ref().json)
     });

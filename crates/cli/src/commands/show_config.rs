@@ -9,7 +9,7 @@ use crate::output;
 
 pub(super) async fn run(global: &Global) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;
-    let answer = reached.client.get_config(GetConfigRequest {}).await?.into_inner();
+    let answer = reached.client.get_config(GetConfigRequest::default()).await?.into_inner();
     let value = super::config::document(&answer.json)?;
     let format = if global.output == Format::Table { Format::Yaml } else { global.output };
     output::print(&output::render(format, &value, String::new)?)?;

@@ -306,7 +306,8 @@ impl Control for ControlService {
     }
 
     async fn get_config(&self, request: Request<GetConfigRequest>) -> Answer<GetConfigResponse> {
-        Ok(Response::new(settings::current(&self.local.node, &Caller::from_request(&request))))
+        let caller = Caller::from_request(&request);
+        Ok(Response::new(settings::current(&self.local.node, &caller, request.get_ref()).await))
     }
 
     async fn edit_config(&self, request: Request<EditConfigRequest>) -> Answer<EditConfigResponse> {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use howdah_config::Finding;
 use howdah_config::cluster::{self, Change, Edit};
+use howdah_config::{Config, Finding};
 use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::command::ChangeSettings;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
@@ -14,8 +14,8 @@ use howdah_node::{NodeHandle, clock};
 use howdah_pki::Role;
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::{
-    ConfigHistoryResponse, ConfigVersion, EditConfigRequest, EditConfigResponse, GetConfigResponse,
-    SettingChange,
+    ConfigHistoryResponse, ConfigVersion, EditConfigRequest, EditConfigResponse, GetConfigRequest,
+    GetConfigResponse, SettingChange, UnloadedChanges,
 };
 use howdah_rpc::error_reason::ErrorReason;
 use serde_json::Value;
@@ -71,9 +71,15 @@ impl ForAudit<Success> for EditConfigResponse {
     }
 }
 
-pub(super) fn current(node: &NodeHandle, caller: &Caller) -> GetConfigResponse {
-    let state = node.state();
+pub(super) async fn current(
+    node: &NodeHandle,
+    caller: &Caller,
+    request: &GetConfigRequest,
+) -> GetConfigResponse {
     let is_admin = caller.has_role(Role::Admin);
+    let unloaded =
+        if is_admin && request.compare_files { unloaded_changes(node).await } else { None };
+    let state = node.state();
     let json = if is_admin { cluster::to_json(&state) } else { cluster::to_public_json(&state) };
     let mut overrides = cluster::overrides(&node.configured(), is_admin);
     if let Some(own) = overrides["postgresql"].as_object_mut().filter(|_| !state.own_hba_replaces) {
@@ -86,7 +92,25 @@ pub(super) fn current(node: &NodeHandle, caller: &Caller) -> GetConfigResponse {
         json: json.to_string(),
         version: state.settings_history.version(),
         overrides_json: overrides.to_string(),
+        unloaded,
     }
+}
+
+/// The member reads the files itself, because the result depends on its variables and on its rights.
+async fn unloaded_changes(node: &NodeHandle) -> Option<UnloadedChanges> {
+    let running = node.configured();
+    let compare = move || match Config::load(&running.file) {
+        Ok((written, _)) => UnloadedChanges {
+            needs_reload: running.changes_by_reload(&written),
+            needs_restart: running.values.changes_that_need_a_restart(&written.values),
+            error: String::new(),
+        },
+        Err(why) => {
+            let first_error = why.to_string().lines().take(1).collect();
+            UnloadedChanges { error: first_error, ..UnloadedChanges::default() }
+        }
+    };
+    howdah_os::spawn_blocking(compare).await.ok()
 }
 
 pub(super) fn history(state: &ClusterState, caller: &Caller) -> ConfigHistoryResponse {

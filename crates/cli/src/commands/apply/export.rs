@@ -23,7 +23,8 @@ pub(super) async fn run(global: &Global, file: Option<&Path>) -> Result<u8, Fail
     if status.feature_level < V0_4_0 {
         return Err(Failure::Refused(howdah_core::OperationError::MembersTooOld.to_string()));
     }
-    let mut settings = document(&client.get_config(GetConfigRequest {}).await?.into_inner().json)?;
+    let mut settings =
+        document(&client.get_config(GetConfigRequest::default()).await?.into_inner().json)?;
     settings.as_object_mut().map(|keys| keys.remove("pause"));
     // A standby can be far behind.
     let leader = status.members.iter().find(|member| member.leads());

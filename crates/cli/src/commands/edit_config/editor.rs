@@ -11,7 +11,7 @@ use crate::{client, output};
 
 pub(super) async fn run(global: &Global, args: &ReviewArgs) -> Result<u8, Failure> {
     let mut reached = client::reach(&client::endpoints(global)?).await?;
-    let current = reached.client.get_config(GetConfigRequest {}).await?.into_inner();
+    let current = reached.client.get_config(GetConfigRequest::default()).await?.into_inner();
     let original = output::render(
         Format::Yaml,
         &crate::commands::config::document(&current.json)?,

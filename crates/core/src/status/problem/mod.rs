@@ -410,6 +410,17 @@ pub enum Problem {
     ProgramReplaced(String),
     NoBackups,
     ClientsRejected,
+    /// The files of `member` have other values for these keys than the running member.
+    NotLoaded {
+        member: MemberName,
+        keys: Vec<String>,
+        needs_restart: bool,
+    },
+    /// The files of a running member have an error.
+    NotLoadable {
+        member: MemberName,
+        cause: Diagnostic,
+    },
     /// A value in the configuration that is probably not meant as it is written.
     DoubtfulValue {
         what: String,

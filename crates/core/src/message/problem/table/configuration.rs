@@ -11,6 +11,25 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
              {leader} in: {keys}",
             "unless this is intended, give both files the same values, and run `howdah reload`"
         }
+        /// Only `howdah doctor` reports this, for the role admin.
+        ReloadNeeded = "reload_needed", Advice, [PerMember], Problem::NotLoaded { member: name, keys, needs_restart: false } => {
+            let keys = keys.join(", ");
+            "the configuration of {name} was changed, but not reloaded: {keys}",
+            "run `howdah reload {name}`, or take the change back"
+        }
+        /// The same, for keys that require a restart. [For most of them](configuration.md#keys), `howdah restart --agents` is enough.
+        HowdahRestartNeeded = "howdah_restart_needed", Advice, [PerMember],
+        Problem::NotLoaded { member: name, keys, needs_restart: true } => {
+            let keys = keys.join(", ");
+            "the configuration of {name} was changed, and needs a restart of Howdah: {keys}",
+            "on one member at a time, run `systemctl restart howdah && howdah ready --wait 120`, or take the change back"
+        }
+        /// The same, for files with an error. The member keeps running with the configuration that it has loaded.
+        ConfigurationNotLoadable = "configuration_not_loadable", Advice, [PerMember],
+        Problem::NotLoadable { member: name, cause } => {
+            "{name} cannot load its configuration again: {cause}",
+            "correct this before you restart the member; `howdah config check` on {name} lists all errors"
+        }
         /// The servers have [other values in force](fitness.md#settings-that-differ).
         SettingsDiffer = "settings_differ", Advice, [PerMember],
         Problem::SettingsDiffer(differences @ SettingDifferences { is_harmful: false, .. }) => {
