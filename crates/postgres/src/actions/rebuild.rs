@@ -260,10 +260,11 @@ pub async fn save_diverged_before_copy(
     match find_diverged(postgres).await {
         Ok(Some((control, fork, end))) => save_diverged(postgres, &control, epoch, fork, end).await,
         Ok(None) => Ok(true),
+        // An unfinished rewind leaves data that cannot be read. Its WAL was saved before.
+        Err(_) if Marker::Rewinding.is_set(&postgres.data_dir())? => Ok(true),
         Err(why) => {
             tracing::warn!(%why, "cannot save the WAL that only this member may have");
-            // An unfinished rewind leaves data that cannot be read. Its WAL was saved before.
-            Ok(Marker::Rewinding.is_set(&postgres.data_dir())?)
+            Ok(false)
         }
     }
 }
