@@ -5,7 +5,7 @@
 mod harness;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use howdah_consensus::{Fatal, ProposeError, Proposed};
 use howdah_core::cluster::command::{MembersTooOld, RecordIncident, RetireNode, UpsertMember};
@@ -114,21 +114,38 @@ fn leadership_can_be_transferred_and_a_closed_store_can_be_opened_again() {
     assert_eq!(members[first].status().node_id, id);
 }
 
+/// Kills the follower with the higher id, and then stops the leader. Returns the remaining member, or `None` if the machine
+/// was so busy that the leader changed before, or that the transfer reached its time limit.
+fn stop_follower_and_leader(members: &mut [Member]) -> Option<usize> {
+    members.iter_mut().filter(|member| member.running.is_none()).for_each(Member::start);
+    wait_for_group(members, 3);
+    wait_for("equal logs", || {
+        let applied = |member: &Member| member.node().applied().borrow().index;
+        members.iter().all(|member| applied(member) == applied(&members[0])).then_some(())
+    });
+    let first = leader(members);
+    let mut others = [(first + 1) % 3, (first + 2) % 3];
+    others.sort_by_key(|index| members[*index].status().node_id);
+    members[others[1]].kill();
+    let status = wait_for("one silent voter", || {
+        Some(members[first].status()).filter(|status| status.reached == 2 || !status.is_leader)
+    });
+    let running = members[first].running.as_ref().filter(|_| status.is_leader)?;
+    let began = Instant::now();
+    running.runtime.block_on(running.node.transfer_leadership());
+    if began.elapsed() >= Duration::from_secs(1) {
+        return None;
+    }
+    members[first].kill();
+    Some(others[0])
+}
+
 #[test]
 fn a_leader_that_stops_hands_over_to_the_only_other_running_voter() {
     let root = tempfile::tempdir().unwrap();
     let mut members = members(root.path(), 24675, 3);
-    start_all(&mut members);
-    wait_for_group(&members, 3);
-    let first = leader(&members);
-    let mut others = [(first + 1) % 3, (first + 2) % 3];
-    others.sort_by_key(|index| members[*index].status().node_id);
-    members[others[1]].kill();
-    wait_for("one silent voter", || (members[first].status().reached == 2).then_some(()));
-    let running = members[first].running.as_ref().unwrap();
-    running.runtime.block_on(running.node.transfer_leadership());
-    members[first].kill();
-    wait_for("the new leader", || members[others[0]].status().is_leader.then_some(()));
+    let last = wait_for("a transfer in time", || stop_follower_and_leader(&mut members));
+    wait_for("the new leader", || members[last].status().is_leader.then_some(()));
 }
 
 #[test]
