@@ -23,7 +23,7 @@ pub(crate) async fn answer(node: &NodeHandle) -> Result<LostResponse, Status> {
 }
 
 /// A rewind or copy that is repeated under a later leader saves the same WAL again. Its transactions are listed only once,
-/// so that nobody enters them twice.
+/// because an operator may apply them by hand.
 fn rescues(member: &str, saved: Vec<(PathBuf, Manifest)>) -> Vec<Rescue> {
     let mut distinct: Vec<(PathBuf, Manifest)> = Vec::new();
     for (dir, manifest) in saved {
