@@ -114,16 +114,13 @@ fn leadership_can_be_transferred_and_a_closed_store_can_be_opened_again() {
     assert_eq!(members[first].status().node_id, id);
 }
 
-/// Kills the follower with the higher id, and then stops the leader. Returns the remaining member, or `None` if the machine
-/// was so busy that the leader changed before, or that the transfer reached its time limit.
-fn stop_follower_and_leader(members: &mut [Member]) -> Option<usize> {
-    members.iter_mut().filter(|member| member.running.is_none()).for_each(Member::start);
-    wait_for_group(members, 3);
-    wait_for("equal logs", || {
-        let applied = |member: &Member| member.node().applied().borrow().index;
-        members.iter().all(|member| applied(member) == applied(&members[0])).then_some(())
-    });
-    let first = leader(members);
+/// In a new group, kills the follower with the higher id, and then stops the leader. Returns the remaining member, or `None`
+/// if the leader has changed before, or if the transfer has reached its time limit. A stall of the machine can cause both.
+fn stop_follower_and_leader(root: &Path) -> Option<Member> {
+    let mut members = members(root, 24675, 3);
+    start_all(&mut members);
+    wait_for_group(&members, 3);
+    let first = leader(&members);
     let mut others = [(first + 1) % 3, (first + 2) % 3];
     others.sort_by_key(|index| members[*index].status().node_id);
     members[others[1]].kill();
@@ -137,15 +134,15 @@ fn stop_follower_and_leader(members: &mut [Member]) -> Option<usize> {
         return None;
     }
     members[first].kill();
-    Some(others[0])
+    Some(members.swap_remove(others[0]))
 }
 
 #[test]
 fn a_leader_that_stops_hands_over_to_the_only_other_running_voter() {
-    let root = tempfile::tempdir().unwrap();
-    let mut members = members(root.path(), 24675, 3);
-    let last = wait_for("a transfer in time", || stop_follower_and_leader(&mut members));
-    wait_for("the new leader", || members[last].status().is_leader.then_some(()));
+    let roots = [(); 5].map(|()| tempfile::tempdir().unwrap());
+    let last = roots.iter().find_map(|root| stop_follower_and_leader(root.path()));
+    let last = last.expect("no transfer has ended within its time limit");
+    wait_for("the new leader", || last.status().is_leader.then_some(()));
 }
 
 #[test]
