@@ -17,6 +17,7 @@ mod properties;
 mod pure;
 mod released;
 mod sites;
+mod slow_work;
 mod sync_walk;
 mod timings;
 mod upgrades;

@@ -89,6 +89,9 @@ pub struct PeerFacts {
     /// With sites: see `LocalView::has_caught_up`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_caught_up: bool,
+    /// It is the keeper, and is stopping its server or checking its old data for an undo.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub prepares_undo: bool,
     /// Its server runs, but its last check has failed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub cannot_serve: bool,

@@ -179,6 +179,7 @@ impl Member {
         now: BootInstant,
     ) -> Vec<Effect> {
         self.now = now;
+        self.note_upgrade_work();
         for event in events {
             self.process(event);
         }

@@ -169,6 +169,7 @@ impl Member {
                 gets_wal_of_source: self.gets_wal_of_source(),
                 has_caught_up: self.state.sites.is_some() && local.has_caught_up,
                 cannot_start: self.state.is_standby_cluster() && local.cannot_start(),
+                prepares_undo: self.prepares_undo(),
                 cannot_serve: local.failing.is_some(),
                 would_serve: self.would_serve(),
                 cannot_connect: self.cannot_connect(&local.pg, local.pg_since),

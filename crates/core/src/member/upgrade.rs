@@ -1,13 +1,13 @@
 //! A member's work in a major upgrade: its requests to the host, and what it remembers of their results.
 
 use super::Member;
-use super::host::{Answer, HostRequest};
+use super::host::{Answer, HostRequest, PeerReport};
 use super::identity::IdentityChange;
 use super::task::TaskStep;
 use crate::cluster::activity::job::Job;
 use crate::cluster::upgrade::Bundle;
 use crate::ids::{BootInstant, DataId, Epoch};
-use crate::member::view::ClusterData;
+use crate::member::view::{ClusterData, DataView};
 use crate::safety_rules::safety_rules;
 use crate::text::Diagnostic;
 
@@ -55,7 +55,7 @@ pub enum UpgradeStep {
 #[derive(Clone, Debug, Default)]
 pub struct UpgradeWork {
     pub id: u64,
-    /// When this agent saw the last of these: the request, the bundle.
+    /// When this agent saw the last of these: the request, the bundle, work of the keeper for an undo.
     pub since: BootInstant,
     pub is_prepared: bool,
     /// When the leader began to stop PostgreSQL.
@@ -140,6 +140,44 @@ impl Member {
             }
             Some(_) => {}
             None => self.abort(super::task::Purpose::Preparation),
+        }
+    }
+
+    /// Called at the beginning of each step. A time limit for silence or for a fault begins when the work has ended.
+    pub(super) fn note_upgrade_work(&mut self) {
+        if self.keeps_server_stopped() {
+            self.postgres.stays_stopped_until(self.now);
+        }
+        let works = |report: &PeerReport| {
+            report.status.facts.prepares_undo
+                && self.now.since(report.received_at) <= self.config.timings.status_recent
+        };
+        if self.prepares_undo() || self.peers.values().any(works) {
+            self.upgrade.since = self.now;
+        }
+    }
+
+    /// See `PeerFacts::prepares_undo`.
+    pub(super) fn prepares_undo(&self) -> bool {
+        let upgrades = &self.state.upgrades;
+        upgrades.undoing.is_some()
+            && upgrades.way_back().is_some_and(|(_, keeper)| *keeper == self.config.me)
+            && matches!(self.job(), Some(Job::Stop | Job::FindOld))
+    }
+
+    /// Whether PostgreSQL is stopped because this member works on an upgrade, or waits for the others to do so. This takes as
+    /// long as the data needs, and is no sign of a fault. An inspection between two jobs does not count, because it may hang.
+    fn keeps_server_stopped(&self) -> bool {
+        if self.postgres.pid().is_some() {
+            return false;
+        }
+        match self.job() {
+            Some(job) => job.is_of_upgrade(),
+            None => {
+                self.upgrade.paused_at.is_some()
+                    && self.state.upgrades.attempt.is_some()
+                    && self.postgres.data != DataView::Unknown
+            }
         }
     }
 

@@ -117,7 +117,7 @@ pub struct LocalView {
     pub may_write: bool,
     /// The data is on this timeline, because PostgreSQL was promoted by hand.
     pub promoted_by_hand: Option<Timeline>,
-    /// When `pg` last changed its state, or a standby last received WAL.
+    /// When `pg` last changed its state, a standby last received WAL, or an upgrade last kept the server stopped.
     pub pg_since: BootInstant,
     pub job: Option<Job>,
     /// The last failure, unless a later success has cleared it.

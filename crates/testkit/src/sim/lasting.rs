@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use howdah_core::MemberName;
+use howdah_core::cluster::activity::Activity;
+use howdah_core::member::UpgradeStep;
 use howdah_core::member::host::HostRequest;
+use howdah_core::{Change, ChangeKind, MemberName};
 
 use super::Sim;
 use super::faults::Fault;
@@ -24,7 +26,7 @@ enum Defect {
 }
 
 /// The kinds of work that grow with the data.
-const GROWING: [fn(&HostRequest) -> bool; 7] = [
+const GROWING: [fn(&HostRequest) -> bool; KINDS_OF_WORK] = [
     |request| matches!(request, HostRequest::Promote { .. }),
     |request| matches!(request, HostRequest::Start(_)),
     |request| matches!(request, HostRequest::Checkpoint),
@@ -32,7 +34,24 @@ const GROWING: [fn(&HostRequest) -> bool; 7] = [
     |request| matches!(request, HostRequest::PrepareRewind { .. } | HostRequest::Rewind { .. }),
     |request| matches!(request, HostRequest::Copy { .. }),
     |request| matches!(request, HostRequest::FetchWal(_) | HostRequest::AddWal(_)),
+    |request| matches!(request, HostRequest::UseCopy { .. } | HostRequest::RemoveOldData),
+    |request| matches!(request, HostRequest::PreparePrimary { .. } | HostRequest::AdmitClients),
+    |request| matches!(request, HostRequest::Upgrade { step: UpgradeStep::Prepare, .. }),
+    |request| matches!(request, HostRequest::Upgrade { step: UpgradeStep::Stop, .. }),
+    |request| matches!(request, HostRequest::Upgrade { step: UpgradeStep::Convert, .. }),
+    |request| matches!(request, HostRequest::Upgrade { step: UpgradeStep::Link, .. }),
+    |request| matches!(request, HostRequest::Upgrade { step: UpgradeStep::AddFiles { .. }, .. }),
+    |request| matches!(request, HostRequest::Upgrade { step: UpgradeStep::Swap { .. }, .. }),
+    |request| {
+        matches!(
+            request,
+            HostRequest::Upgrade { step: UpgradeStep::FindOld | UpgradeStep::SwapBack, .. }
+        )
+    },
 ];
+pub const KINDS_OF_WORK: usize = 16;
+/// Random runs choose among the first kinds, which follow from faults. The others need a request, and have trials.
+const KINDS_AFTER_FAULTS: usize = 7;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lasting {
@@ -87,6 +106,36 @@ impl Sim {
         self
     }
 
+    /// The same cluster, in which this kind of work takes this long on all machines.
+    #[must_use]
+    pub fn with_slow_work(mut self, kind: usize, takes: Duration) -> Self {
+        self.lasting.slow = Some((kind, takes));
+        self
+    }
+
+    /// Lets the requested activity end without any fault. Each change of leader must then be one that was asked for.
+    pub fn end_without_fault(&mut self) -> Result<(), String> {
+        let first_epoch = self.state.epoch();
+        let is_idle = |sim: &Self| {
+            let is_work = |activity| !matches!(activity, Activity::KeepsOldData(_));
+            sim.is_healthy() && !sim.has_long_work() && !sim.state.activities().any(is_work)
+        };
+        // A member needs a moment to begin what it was asked to do.
+        let (earliest, limit) = (self.now + LONG, self.now + Duration::from_secs(3 * 3600));
+        while self.now < earliest || !is_idle(self) {
+            self.checked_step()?;
+            let is_election =
+                |change: &Change| change.epoch > first_epoch && change.kind == ChangeKind::Election;
+            if self.state.changes.back().is_some_and(is_election) {
+                return Err(self.error_report("a lease has ended without a fault"));
+            }
+            if self.now > limit {
+                return Err(self.error_report("the activity did not end"));
+            }
+        }
+        Ok(())
+    }
+
     /// Called in each step of the faults. Most runs get a defect, and half of them slow work.
     pub(super) fn begin_lasting_faults(&mut self) {
         if !self.lasting.are_random || self.state.system_identifier().is_none() {
@@ -100,7 +149,7 @@ impl Sim {
         }
         if self.lasting.slow.is_none() && self.chance.once_in(2500) {
             let takes = Duration::from_secs(self.chance.between(LONG.as_secs(), LONGEST.as_secs()));
-            self.lasting.slow = Some((self.chance.index_of(&GROWING), takes));
+            self.lasting.slow = Some((self.chance.index_of(&GROWING[..KINDS_AFTER_FAULTS]), takes));
             self.note_situation(&"all members".into(), "have work that takes minutes");
         }
     }

@@ -45,6 +45,7 @@ use machine::host::{Agent, Machine, Server, reading};
 
 use chance::{Chance, Source};
 pub use faults::Fault;
+pub use lasting::KINDS_OF_WORK;
 use log::Proposal;
 
 const STEP: Duration = Duration::from_millis(50);

@@ -51,6 +51,10 @@ levels!(enum Job {
 });
 
 impl Job {
+    pub fn is_of_upgrade(self) -> bool {
+        matches!(self, Self::Convert | Self::Link | Self::AddFiles | Self::Swap | Self::FindOld)
+    }
+
     /// Whether the job ends within moments. An operator's command waits for such a job; any other job makes the command fail
     /// with the job's name.
     pub fn is_short(self) -> bool {

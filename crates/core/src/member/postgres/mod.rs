@@ -201,6 +201,11 @@ impl Postgres {
         self.primary_prepared = false;
     }
 
+    /// The server was stopped on purpose until now. The time limits for reading its files and for starting it begin only then.
+    pub fn stays_stopped_until(&mut self, now: BootInstant) {
+        self.since = now;
+    }
+
     /// The guard reports that this server has ended.
     pub fn server_exited(&mut self, pid: i32, now: BootInstant) {
         self.reported = Some(pid);

@@ -60,6 +60,11 @@ impl Sim {
         self.commit(self.upgrade_request(keeper, 30_000).into());
     }
 
+    /// An upgrade without a keeper, or with this one, that may pause the writes for an hour.
+    pub fn request_long_upgrade(&mut self, keeper: Option<MemberName>) {
+        self.commit(self.upgrade_request(keeper, 3_600_000).into());
+    }
+
     pub(crate) fn request_undo(&mut self) {
         self.commit(AdvanceUpgrade::new(self.state.upgrades.begun + 1, UpgradeChange::Undo).into());
     }
