@@ -6,7 +6,7 @@ get the same results.
 
 from pathlib import Path
 
-from howdah_compat import sites_fixture, standby_fixture, stores_fixture
+from howdah_compat import migration_fixture, sites_fixture, standby_fixture, stores_fixture
 from howdah_compat.contract import Observations
 from howdah_compat.fixtures import DATA_PARTS, LOG_PARTS, restored_members, restored_store
 from howdah_compat.members import Members
@@ -16,11 +16,12 @@ from howdah_compat.stored_state import Expected, compare_state
 
 # The function that creates each cluster, and its scenario.
 FEATURE_FIXTURES = {
+    "migration": (migration_fixture.create, migration_fixture.use),
     "sites": (sites_fixture.create, sites_fixture.use),
     "standby": (standby_fixture.create, standby_fixture.use),
     "stores": (stores_fixture.create, stores_fixture.use),
 }
-WITH_BACKUPS = {"stores"}
+WITH_BACKUPS = {"migration", "stores"}
 
 
 def use_fixture(

@@ -48,6 +48,7 @@ TYPE_SAMPLES: dict[str, list[Any]] = {
     "version": ["4.0.4"],
     "name, such as Europe/Madrid": ["Europe/Madrid"],
     "duration, or off": ["1s", "off"],
+    "duration of at least 10s, or off": ["5min", "off"],
     "cron expression, or never": ["0 2 * * 0", "never"],
     "number with d, w or m (31 days)": ["7d", "4w", "2m"],
     "list of addresses or networks": [["127.0.0.1", "10.0.0.0/8"]],

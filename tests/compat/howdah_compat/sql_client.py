@@ -11,10 +11,10 @@ APPLICATION_PASSWORD = "stored-today"
 WRITE_INTERVAL = 0.2
 
 
-def run_as_superuser(members: Members, name: str, sql: str) -> str:
+def run_as_superuser(members: Members, name: str, sql: str, database: str = "postgres") -> str:
     """Runs SQL through the Unix-domain socket of a member's PostgreSQL. Returns the output."""
     port = ADDRESSES[name]["postgres"].split(":")[1]
-    command = ["psql", "-AtXq", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-d", "postgres"]
+    command = ["psql", "-AtXq", "-v", "ON_ERROR_STOP=1", "-U", "postgres", "-d", database]
     command += ["-h", str(members.root / name / "data.sock"), "-p", port, "-c", sql]
     return run_as_postgres(*command)
 

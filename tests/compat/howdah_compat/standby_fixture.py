@@ -18,7 +18,7 @@ PASSWORD = "migrate-today"
 
 
 @contextmanager
-def running_source(members: Members) -> Iterator[None]:
+def running_source(members: Members, more_options: str = "") -> Iterator[None]:
     """Creates the source's data unless it exists."""
     home, programs = members.root / SOURCE, find_postgres(MAJOR)
     members.member_env["HOWDAH_POSTGRESQL_BIN_DIR"] = str(programs)
@@ -27,7 +27,7 @@ def running_source(members: Members) -> Iterator[None]:
     pg_ctl = (f"{programs}/pg_ctl", "-D", f"{home}/data")
     if not (home / "data").exists():
         run_as_postgres(*pg_ctl, "init", "-o", "-U postgres -E UTF8 --no-locale -k --wal-segsize 1")
-    options = f"-h {HOST} -p {PORT} -k {home}/data.sock -c wal_keep_size=8MB"
+    options = f"-h {HOST} -p {PORT} -k {home}/data.sock -c wal_keep_size=8MB {more_options}"
     run_as_postgres(*pg_ctl, "start", "-l", f"{home}/log", "-o", options)
     try:
         yield
