@@ -134,7 +134,7 @@ fn the_manual_says_what_the_table_and_a_recovery_do() {
             let answer = match activity.answer(request) {
                 Ruling::Allow => continue,
                 Ruling::Replace | Ruling::Cancel => "ends this activity".to_owned(),
-                Ruling::Refuse { why, .. } => format!("refused: {why}"),
+                Ruling::Refuse(why) => format!("refused: {why}"),
             };
             rows.entry(answer).or_default().push(name);
         }

@@ -16,6 +16,7 @@ mod procedures;
 mod properties;
 mod pure;
 mod released;
+mod replay;
 mod sites;
 mod slow_work;
 mod sync_walk;

@@ -21,6 +21,8 @@ mod open;
 #[cfg(test)]
 mod power_cuts;
 mod recent;
+#[cfg(test)]
+mod replay;
 mod snapshot;
 mod successor;
 mod writer;

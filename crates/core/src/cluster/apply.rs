@@ -12,7 +12,6 @@ use crate::cluster::command::{Command, Counter, Outcome, Rejection};
 use crate::cluster::sync::Standby;
 use crate::cluster::{Change, ChangeKind, ClusterState, LeaderRecord, LeaseState, SyncState};
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, Nonce, Timeline, WallTime};
-use crate::level::V0_6_0;
 
 impl ClusterState {
     /// Applies the command of the log entry `index`.
@@ -27,18 +26,6 @@ impl ClusterState {
             self.settle_sites(index);
         }
         result.into()
-    }
-
-    /// The cluster's level is the highest one that all members support. It never decreases, because the log may already
-    /// have entries that need it.
-    pub(super) fn raise_feature_level(&mut self) {
-        let lowest = self.all_members().map(|(_, member)| member.feature_level).min().unwrap_or(0);
-        let level = self.feature_level.max(lowest);
-        self.note_own_site_tag(level);
-        if self.feature_level < V0_6_0 && level >= V0_6_0 {
-            self.backups.repeat_incremental_backups();
-        }
-        self.feature_level = level;
     }
 
     /// The counter that has reached its highest value, if there is one. This check before each command prevents an overflow,

@@ -5,6 +5,7 @@ pub mod activity;
 pub(crate) mod apply;
 pub mod backup;
 pub mod command;
+pub mod earlier;
 pub mod election;
 pub mod history;
 pub mod lineage;

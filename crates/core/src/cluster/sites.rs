@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::earlier::Earlier;
 use crate::cluster::{ClusterState, EventDetail, Tags};
 use crate::ids::MemberName;
-use crate::level::{V0_4_0, V0_5_0};
+use crate::level::V0_5_0;
 use crate::safety_rules::safety_rules;
 
 pub const SITE: &str = "site";
@@ -130,7 +131,8 @@ impl ClusterState {
             return false;
         }
         let leads = self.leader.as_ref().is_some_and(|record| record.holder == *member)
-            || self.feature_level >= V0_5_0 && self.standby_leader() == Some(member);
+            || self.standby_leader() == Some(member)
+                && !self.replays(Earlier::StandbyLeaderMayMove);
         let is_last = self.active_site() == Some(site) && self.servers_at(site).eq([member]);
         let mut others = self.all_members().filter(|(name, _)| *name != member);
         (leads || is_last) && others.any(|(_, other)| other.tags.site() != tags.site())
@@ -138,33 +140,7 @@ impl ClusterState {
 
     /// Whether the tag `site` names the site of a member. Before version 0.4.0, it was one of the user's own tags.
     fn tag_names_sites(&self) -> bool {
-        self.feature_level >= V0_4_0 && !self.has_own_site_tag
-    }
-
-    /// Whether members have a tag `site` from before version 0.4.0, when it was one of the user's own. It names no site.
-    pub fn ignores_site_tag(&self) -> bool {
-        let values: BTreeSet<_> =
-            self.all_members().map(|(_, member)| member.tags.site()).collect();
-        let is_in_use = self
-            .all_members()
-            .filter_map(|(_, member)| member.tags.other.get(SITE))
-            .any(|value| !value.is_empty());
-        match self.feature_level {
-            // The first member of a new cluster is registering.
-            0 if self.leader.is_none() => false,
-            ..V0_4_0 => is_in_use,
-            // Different values that were set at this level would have begun the sites.
-            V0_4_0 => self.sites.is_none() && values.len() > 1,
-            _ => self.has_own_site_tag && is_in_use,
-        }
-    }
-
-    /// Called before the feature level becomes `level`. The user's own tag stays without a meaning until no member has it.
-    pub(super) fn note_own_site_tag(&mut self, level: u32) {
-        // The flag can be set only when the cluster reaches level 5. Afterwards, it can only be cleared.
-        if level >= V0_5_0 && (self.feature_level < V0_5_0 || self.has_own_site_tag) {
-            self.has_own_site_tag = self.ignores_site_tag();
-        }
+        !self.has_own_site_tag && !self.replays(Earlier::SiteTagNamesNoSite)
     }
 
     /// Called before a member's record is stored. The sites begin with a new member or a changed tag.
@@ -194,8 +170,8 @@ impl ClusterState {
             return;
         }
         // A standby cluster has no lease, so its standby leader decides.
-        if self.feature_level >= V0_5_0
-            && let Some(leader) = self.standby_leader()
+        if let Some(leader) = self.standby_leader()
+            && !self.replays(Earlier::StandbyLeaderSetsNoSite)
         {
             let active = self.site_of(leader).or(self.active_site()).map(str::to_owned);
             self.sites = Some(Sites { active, next: None });
@@ -246,7 +222,7 @@ impl ClusterState {
             .filter(|zone| !zone.is_empty());
         zone.is_some()
             && zone == self.leader_tags().and_then(Tags::zone)
-            && self.feature_level >= V0_4_0
+            && !self.replays(Earlier::IgnoresZones)
     }
 }
 
@@ -256,7 +232,7 @@ mod tests {
     use crate::cluster::command::UpsertMember;
     use crate::cluster::{MemberRecord, Outcome};
     use crate::ids::WallTime;
-    use crate::level::V0_3_0;
+    use crate::level::{V0_3_0, V0_4_0};
 
     fn at(site: &str) -> Tags {
         Tags { other: [(SITE.to_owned(), site.to_owned())].into(), ..Tags::default() }

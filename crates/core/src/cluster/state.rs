@@ -15,9 +15,10 @@ use super::activity::applying::Applying;
 use super::activity::requested::Requested;
 use super::activity::schedule::Scheduled;
 use super::activity::sequence::Sequence;
-use super::history::format1::{self, TYPED_FACTS};
+use super::history::format1;
 use super::history::journal::Journal;
 use crate::cluster::backup::Backups;
+use crate::cluster::earlier::Earlier;
 use crate::cluster::membership::Membership;
 use crate::cluster::recovery::Recovery;
 use crate::cluster::settings_history::SettingsHistory;
@@ -267,7 +268,7 @@ impl ClusterState {
         mut detail: EventDetail,
     ) {
         let epoch = self.epoch();
-        if self.feature_level < TYPED_FACTS {
+        if self.replays(Earlier::EventsAreSentences) {
             let kind = detail.kind();
             let text = format1::event(&detail, member, epoch);
             detail = EventDetail::Format1 { kind, text };
@@ -279,8 +280,8 @@ impl ClusterState {
     }
 
     pub(crate) fn record_change(&mut self, change: Change) {
-        let typed = self.feature_level >= TYPED_FACTS;
-        self.changes.push_back(if typed { change } else { change.into_format1() });
+        let is_sentence = self.replays(Earlier::ChangesAreSentences);
+        self.changes.push_back(if is_sentence { change.into_format1() } else { change });
         while self.changes.len() > CHANGES_KEPT {
             self.changes.pop_front();
         }

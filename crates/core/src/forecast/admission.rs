@@ -26,7 +26,7 @@ impl ClusterState {
         listed: &[Precondition],
     ) -> Vec<Check> {
         let of_activity = |activity: Activity| match activity.answer(request) {
-            Ruling::Refuse { .. } => {
+            Ruling::Refuse(_) => {
                 let unmet = Some(error(&activity, request));
                 Some(check(
                     precondition(&activity),

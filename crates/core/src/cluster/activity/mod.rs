@@ -19,8 +19,8 @@ use super::backup::{BackupConflict, Run, StoreTask};
 use super::command::{EndStep, end_backup_task};
 use super::upgrade::{UpgradeConflict, UpgradeFailure};
 use super::{ClusterState, Command, OperationError, Rejection, Switchover};
+use crate::cluster::earlier::Earlier;
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_4_0, V0_5_0};
 use crate::text::Diagnostic;
 pub use table::{Conflict, Ruling};
 
@@ -90,7 +90,22 @@ impl ActivityRequest {
 
 impl Activity {
     pub fn refuses(&self, request: ActivityRequest) -> bool {
-        matches!(self.answer(request), Ruling::Refuse { .. })
+        matches!(self.answer(request), Ruling::Refuse(_))
+    }
+
+    /// The refusals that the log has not always made.
+    fn has_admitted(&self, request: ActivityRequest) -> bool {
+        use ActivityRequest::{
+            Apply, KeeperRemoval, Migrate, Reinit, Removal, Restart, Settings, Upgrade,
+        };
+        matches!(
+            (self, request),
+            (Self::StandbyCluster, _)
+                | (Self::Restore(_), Restart | Reinit | Migrate)
+                | (Self::Upgrade, Apply | Settings | Removal | KeeperRemoval)
+                | (Self::KeepsOldData(_), KeeperRemoval)
+                | (Self::Apply | Self::Removal(_), Upgrade)
+        )
     }
 
     /// How the log words the refusal of any request.
@@ -164,21 +179,21 @@ impl ClusterState {
         !self.activities().any(|activity| activity.refuses(request))
     }
 
-    /// Decides whether the log accepts a request, and returns the activities that the request cancels. Members of two
-    /// releases must get the same result, so a newer refusal or cancellation applies only from the feature level of its
-    /// release on.
+    /// Decides whether the log accepts a request, and returns the activities that the request cancels.
     pub(super) fn admit_to_log(
         &self,
         request: ActivityRequest,
     ) -> Result<Vec<Activity>, Rejection> {
-        // The refusals that are marked with level 4 apply at all lower levels, too.
-        let level = self.feature_level.max(V0_4_0);
         let mut cancelled = Vec::new();
         for activity in self.activities() {
             match activity.answer(request) {
-                Ruling::Refuse { since, .. } if level >= since => return Err(activity.rejection()),
-                Ruling::Cancel if level >= V0_5_0 => cancelled.push(activity),
-                Ruling::Allow | Ruling::Replace | Ruling::Cancel | Ruling::Refuse { .. } => {}
+                Ruling::Refuse(_)
+                    if activity.has_admitted(request) && self.replays(Earlier::AdmitsConflicts) => {
+                }
+                Ruling::Refuse(_) => return Err(activity.rejection()),
+                Ruling::Cancel if self.replays(Earlier::CancelsNoActivity) => {}
+                Ruling::Cancel => cancelled.push(activity),
+                Ruling::Allow | Ruling::Replace => {}
             }
         }
         Ok(cancelled)

@@ -8,7 +8,6 @@
 )]
 
 use super::{Activity, ActivityRequest};
-use crate::level::{V0_4_0, V0_5_0};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ruling {
@@ -17,12 +16,7 @@ pub enum Ruling {
     Replace,
     /// The remaining steps of the activity were planned for other data, so the log cancels them.
     Cancel,
-    /// Below the feature level `since`, only the member that receives the request refuses it, because the log must give the same
-    /// result in each release.
-    Refuse {
-        why: Conflict,
-        since: u32,
-    },
+    Refuse(Conflict),
 }
 
 /// Why a request and an activity exclude each other. `message` has the explanations.
@@ -46,19 +40,17 @@ impl Activity {
         use ActivityRequest::*;
         use Conflict::*;
         use Ruling::*;
-        let refuse = |why| Refuse { why, since: V0_4_0 };
-        let refuse_from_0_5 = |why| Refuse { why, since: V0_5_0 };
         match self {
             Self::StandbyCluster => match request {
                 Restore | Upgrade | Undo | FinishUpgrade | Pause | Backup | Drill | Provision
-                | Migrate => refuse_from_0_5(NoPrimary),
+                | Migrate => Refuse(NoPrimary),
                 Resume | Restart | AgentRestart | Switchover | Failover | Apply | Settings
                 | Removal | KeeperRemoval | Fence | Lease | Reinit | Unattended => Allow,
             },
             Self::Restore(_) => match request {
                 Restore | Upgrade | Undo | Pause | Resume | Switchover | Backup | Apply
-                | Removal | KeeperRemoval | Fence | Lease | Drill => refuse(ServersStayStopped),
-                Restart | Reinit | Migrate => refuse_from_0_5(ServersStayStopped),
+                | Removal | KeeperRemoval | Fence | Lease | Drill => Refuse(ServersStayStopped),
+                Restart | Reinit | Migrate => Refuse(ServersStayStopped),
                 FinishUpgrade | AgentRestart | Failover | Settings | Provision | Unattended => {
                     Allow
                 }
@@ -66,63 +58,61 @@ impl Activity {
             Self::Upgrade => match request {
                 Restore | Upgrade | Undo | FinishUpgrade | Pause | Resume | Restart
                 | AgentRestart | Switchover | Backup | Reinit | Drill | Migrate => {
-                    refuse(DisturbsUpgrade)
+                    Refuse(DisturbsUpgrade)
                 }
-                Apply | Settings | Removal | KeeperRemoval => {
-                    refuse_from_0_5(ChangesWhatWasChecked)
-                }
+                Apply | Settings | Removal | KeeperRemoval => Refuse(ChangesWhatWasChecked),
                 Failover => Replace,
                 Fence | Lease | Provision | Unattended => Allow,
             },
             Self::Undo => match request {
                 Restore | Upgrade | Undo | Pause | Resume | Restart | Switchover | Backup
                 | Apply | Removal | KeeperRemoval | Fence | Lease | Reinit | Drill | Migrate => {
-                    refuse(ServersStayStopped)
+                    Refuse(ServersStayStopped)
                 }
-                AgentRestart | FinishUpgrade => refuse(DisturbsUpgrade),
+                AgentRestart | FinishUpgrade => Refuse(DisturbsUpgrade),
                 Failover | Settings | Provision | Unattended => Allow,
             },
             Self::Maintenance => match request {
-                Restore | Upgrade | Undo | Drill | Unattended => refuse(OperatorIsInCharge),
+                Restore | Upgrade | Undo | Drill | Unattended => Refuse(OperatorIsInCharge),
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Backup | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
                 | Provision | Migrate => Allow,
             },
             Self::Sequence(_) => match request {
-                Restart | AgentRestart => refuse(OneAtATime),
-                Upgrade | Undo => refuse(DisturbsUpgrade),
-                Drill => refuse(SecondFault),
+                Restart | AgentRestart => Refuse(OneAtATime),
+                Upgrade | Undo => Refuse(DisturbsUpgrade),
+                Drill => Refuse(SecondFault),
                 Restore => Cancel,
                 FinishUpgrade | Pause | Resume | Switchover | Failover | Backup | Apply
                 | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Provision
                 | Unattended | Migrate => Allow,
             },
             Self::Switchover(_) => match request {
-                Switchover | Drill => refuse(OneAtATime),
-                Upgrade => refuse(DisturbsUpgrade),
+                Switchover | Drill => Refuse(OneAtATime),
+                Upgrade => Refuse(DisturbsUpgrade),
                 Restore | Undo | Failover => Replace,
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Backup | Apply
                 | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit | Provision
                 | Unattended | Migrate => Allow,
             },
             Self::Backup(_) => match request {
-                Backup => refuse(OneAtATime),
-                Upgrade | Drill => refuse(WastesBackup),
+                Backup => Refuse(OneAtATime),
+                Upgrade | Drill => Refuse(WastesBackup),
                 Restore | Undo => Replace,
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
                 | Provision | Unattended | Migrate => Allow,
             },
             Self::KeepsOldData(_) => match request {
-                Upgrade => refuse(LosesWayBack),
-                KeeperRemoval => refuse_from_0_5(LosesWayBack),
+                Upgrade => Refuse(LosesWayBack),
+                KeeperRemoval => Refuse(LosesWayBack),
                 Undo | FinishUpgrade => Replace,
                 Restore | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Backup | Apply | Settings | Removal | Fence | Lease | Reinit | Drill
                 | Provision | Unattended | Migrate => Allow,
             },
             Self::Apply => match request {
-                Upgrade => refuse_from_0_5(ChangesWhatWasChecked),
+                Upgrade => Refuse(ChangesWhatWasChecked),
                 Apply => Replace,
                 Restore | Undo => Cancel,
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
@@ -130,13 +120,13 @@ impl Activity {
                 | Provision | Unattended | Migrate => Allow,
             },
             Self::Removal(_) => match request {
-                Upgrade => refuse_from_0_5(ChangesWhatWasChecked),
+                Upgrade => Refuse(ChangesWhatWasChecked),
                 Restore | Undo | FinishUpgrade | Pause | Resume | Restart | AgentRestart
                 | Switchover | Failover | Backup | Apply | Settings | Removal | KeeperRemoval
                 | Fence | Lease | Reinit | Drill | Provision | Unattended | Migrate => Allow,
             },
             Self::Migration(_) => match request {
-                Restore | Upgrade | Undo => refuse(LosesSubscription),
+                Restore | Upgrade | Undo => Refuse(LosesSubscription),
                 FinishUpgrade | Pause | Resume | Restart | AgentRestart | Switchover | Failover
                 | Backup | Apply | Settings | Removal | KeeperRemoval | Fence | Lease | Reinit
                 | Drill | Provision | Unattended | Migrate => Allow,

@@ -83,24 +83,6 @@ fn due(backups: &Backups, archive: &Archive, slots: Slots, now: WallTime) -> Opt
     None
 }
 
-impl Backups {
-    /// Before version 0.6.0, an incremental backup could lack pages. If the newest backup of a store is incremental, the last
-    /// time of the schedule becomes due again, so that a restore soon has a backup without that flaw.
-    pub(crate) fn repeat_incremental_backups(&mut self) {
-        let ends_with_incremental = |archive: &&Archive| {
-            let mut results = self.results_in(&archive.destination, &BACKUP);
-            results.find(|ended| ended.result.is_ok()).is_some_and(|ended| ended.run.task != BACKUP)
-        };
-        let affected = self.archives().filter(ends_with_incremental);
-        let affected: Vec<String> = affected.map(|archive| archive.destination.clone()).collect();
-        for archive in self.archive.iter_mut().chain(&mut self.other_archive) {
-            if affected.contains(&archive.destination) {
-                archive.backup_slot.0 = archive.backup_slot.0.saturating_sub(1);
-            }
-        }
-    }
-}
-
 /// A standby that streams, is not delayed, and can use the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RunnerCandidate {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, Rejection};
 use crate::cluster::access_control::{AUDITS_KEPT, Audit};
 use crate::cluster::apply::Entry;
+use crate::cluster::earlier::Earlier;
 use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::{AuditEnd, ClusterState, EventDetail};
 use crate::ids::WallTime;
@@ -27,7 +28,7 @@ impl Apply for BeginAudit {
     const LEVEL: u32 = V0_1_0;
 
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
-        if state.feature_level >= V0_5_0 {
+        if !state.replays(Earlier::ForgetsRequests) {
             state.requested.note(&self.audit, self.is_of_chart);
         }
         begin(state, self.audit.clipped());

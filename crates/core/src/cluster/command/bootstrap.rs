@@ -4,11 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, BootstrapConflict, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, change_of, grant};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::history::event::{ChangeReason, EventDetail};
 use crate::cluster::lineage::in_order;
 use crate::cluster::{Bootstrap, ChangeKind, ClusterState, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, MemberName, Position, Timeline, WallTime};
-use crate::level::{V0_1_0, V0_2_0, Versioned};
+use crate::level::{V0_1_0, Versioned};
 
 /// Lets one member create the cluster's first data, or contribute its own. In a standby cluster, it becomes the standby leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +91,7 @@ impl Apply for FinishBootstrap {
         }
         can_begin_with(position.timeline, &history)?;
         state.bootstrap = Bootstrap::Done { system_identifier };
-        state.own_hba_replaces = state.feature_level >= V0_2_0;
+        state.own_hba_replaces = !state.replays(Earlier::AddsOwnHba);
         let reason = ChangeReason::Bootstrap { position };
         let mut change = change_of(state, ChangeKind::Bootstrap, &member, at, reason);
         let epoch = grant(state, member.clone(), incarnation);

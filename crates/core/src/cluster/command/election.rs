@@ -5,16 +5,17 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, ProposalKind, Rejection};
 use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::{Entry, change_of, grant, mark_complete};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::election::eligibility::{Evidence, Ineligible, why_ineligible};
 use crate::cluster::election::{Count, before_promotion_by_hand, count, written_outside};
 use crate::cluster::history::event::{ChangeReason, Choice, ChosenBy, EventDetail};
 use crate::cluster::sync::Standby;
 use crate::cluster::{
-    Ballot, ChangeKind, ClusterState, Election, FailoverRequest, LeaseState, OpenReason, SyncState,
-    Verdict,
+    Ballot, Change, ChangeKind, ClusterState, Election, FailoverRequest, LeaseState, OpenReason,
+    SyncState, Verdict,
 };
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::{V0_1_0, V0_3_0, V0_4_0, V0_5_0, Versioned};
+use crate::level::{V0_1_0, Versioned};
 
 /// Ends the epoch and starts an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,11 +153,9 @@ fn log_shows_origin(state: &ClusterState, member: &MemberName, ballot: &Ballot) 
         // the start of its timeline. Its data is the cluster's if it still ends at the position that the promotion has
         // recorded.
         let promotion = ChangeReason::Bootstrap { position: ballot.position };
-        return state.feature_level >= V0_5_0
-            && state
-                .changes
-                .front()
-                .is_some_and(|first| first.to == *member && first.reason == promotion);
+        let is_promoted = |first: &Change| first.to == *member && first.reason == promotion;
+        return state.changes.front().is_some_and(is_promoted)
+            && !state.replays(Earlier::DoubtsPromotedLeader);
     };
 
     // Only the member that has provided the data of the last timeline needs no comparison.
@@ -263,7 +262,8 @@ fn adopt_history(state: &mut ClusterState, election: &Election, winner: &Ballot)
         state.acknowledged = None;
     }
     // If the winner fails before its promotion, the accepted loss must not count as lag in the next election.
-    let has_accepted_loss = election.allow_data_loss && state.feature_level >= V0_3_0;
+    let has_accepted_loss =
+        election.allow_data_loss && !state.replays(Earlier::CountsAcceptedLossAsLag);
     if has_accepted_loss
         && let Some(record) = &mut state.leader
         && let Some(reach) = reach
@@ -378,7 +378,7 @@ impl Apply for Failover {
             let is_recovering =
                 state.members.keys().any(|name| state.is_survivor_before_election(name));
             let is_lost = is_recovering && !state.is_survivor_before_election(candidate);
-            if is_lost && !allow_data_loss && state.feature_level >= V0_4_0 {
+            if is_lost && !allow_data_loss && !state.replays(Earlier::AcceptsLostCandidate) {
                 return Err(Rejection::NotEligible {
                     member: candidate.clone(),
                     why: Ineligible::UnknownOrigin,
@@ -399,12 +399,13 @@ impl Apply for Failover {
         if let Some(name) = &request.candidate {
             state.permit_site_of(name);
         }
+        let is_noted = !state.replays(Earlier::ElectionForgetsRequest);
         match state.election.as_mut() {
             Some(election) => {
                 // An election is open already. The request changes its conditions, and all ballots remain valid.
                 election.preferred = request.candidate.or(election.preferred.take());
                 election.allow_data_loss |= request.allow_data_loss;
-                election.is_requested = state.feature_level >= V0_4_0;
+                election.is_requested = is_noted;
             }
             None => {
                 if let Some(record) = state.leader.as_mut() {
@@ -416,7 +417,7 @@ impl Apply for Failover {
                 let mut request = request;
                 if let Some(earlier) = &state.failover
                     && earlier.epoch == request.epoch
-                    && state.feature_level >= V0_4_0
+                    && !state.replays(Earlier::RequestReplacesRequest)
                 {
                     request.allow_data_loss |= earlier.allow_data_loss;
                     request.holder_is_stopped |= earlier.holder_is_stopped;

@@ -4,13 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::election::support::{Support, Terms};
 use crate::cluster::history::event::{EventDetail, ReleaseReason};
 use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::record::is_zero;
 use crate::cluster::{ClusterState, LeaseState, LogPosition};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
-use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
+use crate::level::{V0_1_0, V0_3_0, V0_4_0, Versioned};
 use crate::safety_rules::safety_rules;
 
 /// The holder renews its lease.
@@ -59,7 +60,7 @@ impl Apply for Renew {
         let names_supporters = support.is_some()
             && support.as_ref() != state.support_terms()
             && safety_rules().supporters_seen;
-        let guards_ttl = state.feature_level >= V0_2_0;
+        let guards_ttl = !state.replays(Earlier::LateRenewalSetsTtl);
         // Only the present epoch can be renewed, and only until an election revokes it (rule S4).
         let record = held_record(state, epoch)?;
         if record.incarnation != incarnation {
@@ -131,7 +132,7 @@ impl Apply for Release {
         let Self { epoch, renewals, holder, wal_lsn, reason, at } = self;
         // If PostgreSQL ended with the leader's guard, no operator stopped it for maintenance. Maintenance mode is
         // then suspended until a leader accepts clients again.
-        let suspends = reason == ReleaseReason::GuardEnded && state.feature_level >= V0_2_0;
+        let suspends = reason == ReleaseReason::GuardEnded;
         let paused = state.pause_wanted && !suspends;
         let record = held_record(state, epoch)?;
         // The holder has renewed the lease since it proposed this release, so its PostgreSQL may accept writes again

@@ -4,9 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::apply::Entry;
+use crate::cluster::earlier::Earlier;
 use crate::cluster::{ClusterState, EventDetail, MemberRecord, Settings};
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
-use crate::level::{V0_1_0, V0_2_0, V0_3_0, V0_4_0, Versioned};
+use crate::level::{V0_1_0, V0_3_0, V0_4_0, Versioned};
 
 /// First command of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +103,6 @@ impl Apply for UpsertMember {
         if state.is_leaving(&name) {
             member.tags = member.tags.leaving();
         }
-        let required = state.feature_level;
         let event = match state.members.get(&name) {
             Some(known) if *known == member => return Ok(()),
             Some(known) if known.node_id != member.node_id => {
@@ -111,11 +111,12 @@ impl Apply for UpsertMember {
             Some(_) => EventDetail::MemberChanged,
             None => EventDetail::MemberJoined { postgres_address: member.postgres_address.clone() },
         };
-        let replaced = matches!(event, EventDetail::MemberReplaced { .. });
+        let replaced = matches!(event, EventDetail::MemberReplaced { .. })
+            && !state.replays(Earlier::OverlooksReplacedLeader);
         // If a new node takes the leader's name, the former node may be on another machine, where its PostgreSQL is still
         // running.
         if let Some(record) = state.leader.as_mut().filter(|record| record.holder == name) {
-            record.node_replaced |= replaced && required >= V0_2_0;
+            record.node_replaced |= replaced;
         }
         state.members.insert(name.clone(), member);
         state.note_survivor(&name);
@@ -179,7 +180,7 @@ fn check_record(
     let required = state.feature_level;
     if state.tombstones.contains(&member.node_id) || state.membership.removed.contains(name) {
         Err(Rejection::Retired(member.node_id))
-    } else if required >= V0_2_0 && member.feature_level < required {
+    } else if member.feature_level < required && !state.replays(Earlier::AdmitsOlderMember) {
         Err(Rejection::TooOld { member: name.clone(), required })
     } else {
         Ok(())

@@ -8,11 +8,12 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, Rejection};
 use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::Entry;
+use crate::cluster::earlier::Earlier;
 use crate::cluster::settings_history::SettingsVersion;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{ClusterState, EventDetail, Settings};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_2_0, V0_3_0, V0_6_0, Versioned};
+use crate::level::{V0_2_0, Versioned};
 use crate::text::clip;
 use crate::timings::Timings;
 
@@ -55,13 +56,13 @@ impl Apply for ChangeSettings {
         clip(&mut keys);
         let old = std::mem::replace(&mut state.settings, settings.clone());
         let epoch = state.epoch();
-        if state.feature_level >= V0_3_0 {
+        if !state.replays(Earlier::ForgetsRemovedSlots) {
             let members = state.members.keys().cloned().collect();
             state.settings_history.note_slots([&old, &settings], &members);
         }
         // Commits were acknowledged under the old mode, so an open election keeps its protection (rule S7).
-        if let Some(open) = &mut state.election
-            && state.feature_level >= V0_6_0
+        if !state.replays(Earlier::ModeOffEndsProtection)
+            && let Some(open) = &mut state.election
         {
             open.was_synchronous |= old.synchronous_mode != Mode::Off;
         }
@@ -110,8 +111,12 @@ mod tests {
     fn an_open_election_keeps_its_protection_when_the_mode_is_turned_off() {
         let settings = Settings { synchronous_mode: Mode::Quorum, ..Settings::default() };
         let leader = Some(LeaderRecord::default());
-        let mut state =
-            ClusterState { settings, leader, feature_level: V0_6_0, ..Default::default() };
+        let mut state = ClusterState {
+            settings,
+            leader,
+            feature_level: crate::FEATURE_LEVEL,
+            ..Default::default()
+        };
         let open = OpenElection {
             observed_epoch: Epoch(0),
             observed_renewals: 0,
@@ -119,9 +124,10 @@ mod tests {
             by: "n1".into(),
             at: WallTime(0),
         };
-        state
-            .members
-            .insert("n1".into(), MemberRecord { feature_level: V0_6_0, ..MemberRecord::default() });
+        state.members.insert(
+            "n1".into(),
+            MemberRecord { feature_level: crate::FEATURE_LEVEL, ..MemberRecord::default() },
+        );
         assert_eq!(state.apply(1, Command::from(open)), Outcome::Applied);
         assert_eq!(change(&mut state, 1, Settings::default()), Outcome::Applied);
         assert_eq!(state.protection(), Protection::LeaderOnly);

@@ -9,6 +9,7 @@ use super::dispatch::{Apply, ProposalKind};
 use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::{Entry, change_of, grant, held_record};
 use crate::cluster::backup::{BackupConflict, Backups};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::history::event::ChangeReason;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::sync::{ElectionQuorum, Standby};
@@ -20,7 +21,7 @@ use crate::cluster::{
     Bootstrap, ChangeKind, ClusterState, EventDetail, SyncRecord, SyncState, Timelines,
 };
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, WallTime};
-use crate::level::{V0_4_0, V0_5_0, V0_6_0, Versioned};
+use crate::level::{V0_4_0, Versioned};
 use crate::safety_rules::safety_rules;
 use crate::text::{Diagnostic, clip};
 
@@ -84,7 +85,8 @@ impl Apply for AdvanceUpgrade {
             UpgradeChange::Request { epoch, plan } => {
                 let to = plan.to;
                 let requested = request(state, id, epoch, plan)?;
-                state.requested.upgrade = (state.feature_level >= V0_5_0).then_some((to, at));
+                let is_noted = !state.replays(Earlier::ForgetsUpgradeRequest);
+                state.requested.upgrade = is_noted.then_some((to, at));
                 requested
             }
             UpgradeChange::Converted(bundle) => {
@@ -250,14 +252,14 @@ fn complete(state: &mut ClusterState, id: u64, at: WallTime) -> Applied {
 
 /// What the state says about the present data, and must say again after an undo.
 fn facts_for_undo(state: &ClusterState) -> Result<Previous, Rejection> {
-    let knows_field = state.feature_level >= V0_6_0;
+    let keeps_timeline = !state.replays(Earlier::UndoForgetsForeignTimeline);
     Ok(Previous {
         system_identifier: state.system_identifier().ok_or(OUTDATED)?,
         timelines: state.timelines.clone(),
         archive_group: state.archive_group(),
         archive: state.backups.archive.clone(),
         other_archive: state.backups.other_archive.clone(),
-        foreign_timeline: if knows_field { state.backups.foreign_timeline } else { None },
+        foreign_timeline: if keeps_timeline { state.backups.foreign_timeline } else { None },
     })
 }
 

@@ -5,13 +5,14 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::earlier::Earlier;
 use crate::cluster::history::format1::Format1Text;
 use crate::cluster::peer::PeerView;
 use crate::cluster::sync::Standby;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{Ballot, ClusterState, Unfit};
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
-use crate::level::{V0_4_0, levels};
+use crate::level::levels;
 use crate::safety_rules::safety_rules;
 
 /// Why a member may not lead.
@@ -275,7 +276,8 @@ impl ClusterState {
     pub fn restrictions(&self, member: &MemberName) -> Restrictions {
         let has_tag = self.members.get(member).is_some_and(|record| record.tags.nofailover);
         // The first election after a recovery must find the most complete data, even on a member with the tag.
-        let is_overruled = self.feature_level >= V0_4_0 && self.is_survivor_before_election(member);
+        let is_overruled =
+            self.is_survivor_before_election(member) && !self.replays(Earlier::TagBindsSurvivor);
         Restrictions {
             has_nofailover: has_tag && !is_overruled,
             is_fenced: self.fenced.contains(member),

@@ -18,12 +18,12 @@ use protection::Protection;
 use required::Required;
 
 use crate::cluster::command::Rejection;
+use crate::cluster::earlier::Earlier;
 use crate::cluster::{
     Ballot, ClusterState, Election, FailoverRequest, LeaderRecord, LogPosition, OpenReason, Unfit,
     Verdict,
 };
 use crate::ids::{Lsn, MemberName, Position, Timeline, WallTime};
-use crate::level::{V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0};
 use crate::safety_rules::safety_rules;
 
 /// A leader that fails again within this many renewals of its lease, ten minutes by default, will probably keep failing.
@@ -99,7 +99,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
 
     // Members that have failed take turns, because the one with the most WAL may fail every time.
     let has_quorum = matches!(tally.protection, Protection::Quorum(_));
-    if result.lacks_candidate() && has_quorum && state.feature_level >= V0_5_0 {
+    if result.lacks_candidate() && has_quorum && !state.replays(Earlier::FailedMembersTakeNoTurns) {
         tally.accept_failed(|member| election.former.as_ref() != Some(member));
         result = tally.result_with_sites();
     }
@@ -111,7 +111,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
 
     result = tally.accept_unfit(result, |_| true);
 
-    // At feature level 2, a diverged member cannot win, but its ballot can set a required position that no other member has.
+    // While diverged data cannot win, its ballot can set a required position that no other member has.
     if result.lacks_position()
         && let Some(without_diverged) = tally.result_without_diverged()
     {
@@ -119,7 +119,7 @@ pub fn count(state: &ClusterState, election: &Election) -> Count {
     }
 
     // An operator who allows data loss overrules objections against the data.
-    if election.allow_data_loss && state.feature_level >= V0_2_0 {
+    if election.allow_data_loss && !state.replays(Earlier::OperatorOverrulesNothing) {
         tally.reconsider(|member, ballot| accepted_by_operator(state, election, member, ballot));
         result = tally.result();
     }
@@ -155,10 +155,10 @@ fn has_failed_again(state: &ClusterState) -> bool {
     let Some((record, change)) = state.leader.as_ref().zip(state.changes.back()) else {
         return false;
     };
-    state.feature_level >= V0_6_0
-        && change.kind == crate::cluster::ChangeKind::Election
+    change.kind == crate::cluster::ChangeKind::Election
         && change.from.as_ref() == Some(&record.holder)
         && record.renewals < RENEWALS_OF_A_RECOVERED_LEADER
+        && !state.replays(Earlier::RestartsFailedLeaderAgain)
 }
 
 /// The ballots of an election while they are counted.
@@ -222,7 +222,7 @@ impl<'a> Tally<'a> {
     /// Whether diverged data can win an election, so that the cluster abandons the timelines that this data has not
     /// followed.
     fn gives_up_timelines(&self) -> bool {
-        self.state.feature_level >= V0_3_0 && safety_rules().lost_timeline
+        safety_rules().lost_timeline && !self.state.replays(Earlier::DivergedNeverWins)
     }
 
     /// Evaluates the ballots again for which `change` returns a replacement.
@@ -271,10 +271,10 @@ impl<'a> Tally<'a> {
         PassResult { required: position, winner }
     }
 
-    /// The rule of feature level 2, at which diverged data never wins. Diverged WAL was never acknowledged, so if the
+    /// The result under the earlier rule that diverged data never wins. Diverged WAL was never acknowledged, so if the
     /// other ballots are sufficient, the result is the same as if the diverged members had not voted.
     fn result_without_diverged(&self) -> Option<PassResult> {
-        if self.state.feature_level < V0_2_0 || self.gives_up_timelines() {
+        if self.gives_up_timelines() || self.state.replays(Earlier::CountsDivergedBallots) {
             return None;
         }
         let mut others = self.clone();
@@ -318,8 +318,9 @@ impl<'a> Tally<'a> {
 /// The election after a recovery allows a loss, too, but only of what no survivor has. `howdah failover --allow-data-loss`
 /// ends the conditions of the recovery, so while they apply, no operator has accepted the loss of the survivors' data.
 fn named_with_loss<'a>(state: &ClusterState, election: &'a Election) -> Option<&'a MemberName> {
-    let is_recovering = state.feature_level >= V0_4_0
-        && state.recovery.as_ref().is_some_and(|recovery| !recovery.candidates.is_empty());
+    let is_recovering =
+        state.recovery.as_ref().is_some_and(|recovery| !recovery.candidates.is_empty())
+            && !state.replays(Earlier::RecoveryAcceptsNamedLoss);
     if !election.allow_data_loss || is_recovering {
         return None;
     }
@@ -344,7 +345,7 @@ fn accepted_by_operator(
         }
         _ => None,
     };
-    if state.feature_level < V0_3_0 {
+    if state.replays(Earlier::OverrulesOnlyPromotion) {
         return before_promotion;
     }
     let ballot = before_promotion.unwrap_or_else(|| ballot.clone());
@@ -366,7 +367,7 @@ fn without_reservations(ballot: Ballot) -> Ballot {
 
 /// The end of the WAL on a timeline that was begun outside Howdah.
 pub(crate) fn written_outside(state: &ClusterState, ballot: &Ballot) -> Option<Lsn> {
-    if state.feature_level < V0_4_0 {
+    if state.replays(Earlier::IgnoresWalAfterPromotion) {
         return None;
     }
     // The member has begun this timeline itself, so its ballot states the WAL on it separately.
@@ -389,7 +390,7 @@ fn accepts_timeline(
         |ballot: &Ballot| before_promotion_by_hand(state, ballot).map(|(_, timeline)| timeline);
     // A survivor can have followed a lost leader to a timeline of which the survivors' log knows nothing.
     let has_survived = state.is_recovery_candidate(member);
-    if state.feature_level < V0_4_0 {
+    if state.replays(Earlier::NeedsCommonPromotion) {
         return has_survived || election.ballots.values().all(|ballot| by_hand(ballot).is_some());
     }
     // Without a ballot of a named candidate, any such timeline is accepted. Otherwise, only the timeline that this candidate

@@ -1,9 +1,9 @@
 //! Which members are known to have all acknowledged commits, so that an election can rely on their ballots.
 
+use crate::cluster::earlier::Earlier;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{Change, ClusterState, LogPosition, SyncRecord};
 use crate::ids::{MemberName, Position};
-use crate::level::{V0_3_0, V0_4_0};
 use crate::safety_rules::safety_rules;
 
 /// What keeps an election from losing acknowledged commits (rule S7).
@@ -27,8 +27,8 @@ impl ClusterState {
     pub fn protection(&self) -> Protection<'_> {
         let was_wanted = self.election.as_ref().is_some_and(|open| open.was_synchronous);
         let is_wanted = (self.settings.synchronous_mode != Mode::Off || was_wanted)
-            && self.feature_level >= V0_3_0
-            && safety_rules().leader_only;
+            && safety_rules().leader_only
+            && !self.replays(Earlier::ProtectsOnlyWithQuorum);
         match self.sync.record() {
             Some(sync) => Protection::Quorum(sync),
             None if is_wanted => Protection::LeaderOnly,
@@ -56,7 +56,7 @@ impl ClusterState {
     /// The WAL that one of the last leaders is known to have had: that with which it won, and the start of its timeline.
     /// A member with this name and less WAL has other data, for example on a machine that had been replaced.
     pub fn held_by_last_leader(&self, leader: &MemberName) -> Option<LogPosition> {
-        if self.feature_level < V0_4_0 {
+        if self.replays(Earlier::TrustsNameOfLeader) {
             return None;
         }
         let held = |change: &Change| {

@@ -2,10 +2,10 @@
 
 use super::protection::Protection;
 use super::{Tally, named_with_loss};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::sync::Standby;
 use crate::cluster::{LogPosition, Rejection, SyncRecord, Verdict};
 use crate::ids::Position;
-use crate::level::{V0_3_0, V0_5_0};
 use crate::safety_rules::safety_rules;
 
 pub(super) struct Required {
@@ -42,7 +42,7 @@ impl Tally<'_> {
     fn without_protection(&self) -> Option<LogPosition> {
         let is_named = |verdict: &&Verdict| {
             named_with_loss(self.state, self.election) == Some(&verdict.member)
-                && self.state.feature_level >= V0_3_0
+                && !self.state.replays(Earlier::IgnoresNamedCandidate)
         };
         let has_survived = |verdict: &&Verdict| {
             self.state.is_recovery_candidate(&verdict.member)
@@ -124,7 +124,7 @@ impl Tally<'_> {
         // ballots are sufficient, the result is the same as if that member had not voted.
         let mut known = counted.clone();
         known.retain(|verdict| !self.ballot(verdict).unknown_origin);
-        if self.state.feature_level >= V0_5_0 && self.meet_quorum(sync, &known) {
+        if self.meet_quorum(sync, &known) && !self.state.replays(Earlier::CountsUnknownOrigin) {
             counted = known;
         }
 
@@ -145,8 +145,11 @@ impl Tally<'_> {
         if let Some(fork) = forks().filter(|fork| fork.epoch == sync.epoch).min() {
             return Some(fork);
         }
+        if self.state.replays(Earlier::IgnoresEarlierForks) {
+            return None;
+        }
         // If nothing was acknowledged in the epoch of the quorum, that leader can have begun on an earlier timeline.
-        if self.state.feature_level >= V0_5_0 { forks().min() } else { None }
+        forks().min()
     }
 
     fn votes_missing(&self, sync: &SyncRecord) -> Rejection {

@@ -6,9 +6,9 @@ use super::eligibility::Ineligible;
 use super::protection::Protection;
 use super::{Tally, written_outside};
 use crate::cluster::command::{Candidates, Rejection};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::{Election, LogPosition, OpenReason, Verdict};
 use crate::ids::{Lsn, MemberName, Position};
-use crate::level::{V0_3_0, V0_4_0};
 
 /// A member with more WAL than the winner must be rewound, so it is passed over only for this many steps of backlog.
 const BACKLOG_WORTH_A_REWIND: u64 = 8;
@@ -69,7 +69,7 @@ impl Tally<'_> {
         let ballot = self.ballot(verdict);
         let is_given_up = former.as_ref() == Some(name)
             && (ballot.non_electable || *reason == OpenReason::Operator)
-            && self.state.feature_level >= V0_3_0;
+            && !self.state.replays(Earlier::FailedLeaderRanksEqually);
         Rank {
             beyond_log: self.beyond_log(verdict),
             shared_history: self.shared(verdict),
@@ -93,7 +93,9 @@ impl Tally<'_> {
     /// that the lost majority has kept.
     fn beyond_log(&self, verdict: &Verdict) -> Option<Position> {
         let state = self.state;
-        if state.feature_level < V0_4_0 || !state.is_recovery_candidate(&verdict.member) {
+        if !state.is_recovery_candidate(&verdict.member)
+            || state.replays(Earlier::IgnoresWalBeyondLog)
+        {
             return None;
         }
         let ballot = self.ballot(verdict);

@@ -3,11 +3,11 @@
 use super::{archive, end, running};
 use crate::cluster::apply::{Entry, change_of, grant};
 use crate::cluster::backup::{BackupConflict, Done, Restoring};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::history::event::ChangeReason;
 use crate::cluster::lineage::{HistoryConflict, TimelineRecord};
 use crate::cluster::{ChangeKind, ClusterState, Rejection, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, Lsn, MemberName, Position, WallTime};
-use crate::level::V0_5_0;
 use crate::safety_rules::safety_rules;
 
 /// Begins a restore: reserves a timeline number for the restored data, and fences all members.
@@ -102,7 +102,7 @@ pub(super) fn finish(
     state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };
     state.acknowledged = None;
     state.timelines.continued = None;
-    if state.feature_level >= V0_5_0 {
+    if !state.replays(Earlier::RecoveryOutlastsRestore) {
         state.end_recovery();
     }
     state.record_change(change);

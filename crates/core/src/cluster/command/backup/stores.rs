@@ -5,10 +5,10 @@ use std::ops::Range;
 use super::archive;
 use crate::cluster::activity::Activity;
 use crate::cluster::backup::{Archive, ArchiveProgress, BackupConflict, Backups, Run};
+use crate::cluster::earlier::Earlier;
 use crate::cluster::recovery::TIMELINES_SKIPPED;
 use crate::cluster::{ClusterState, EventDetail, Rejection};
 use crate::ids::{Epoch, Position, Timeline, WallTime};
-use crate::level::V0_6_0;
 
 const OUTDATED: Rejection = Rejection::Backup(BackupConflict::Outdated);
 /// Each skipped number needs a history file, so a stray file with an absurd number must not be followed.
@@ -130,7 +130,8 @@ pub(super) fn advance(
     // The position goes back if an earlier leader has archived WAL past the fork point. Only the store that is furthest
     // ahead reports this.
     let is_foremost = state.backups.foremost().is_some_and(|archive| archive.next == seen);
-    let goes_back = is_foremost && next.lsn < seen.lsn && state.feature_level >= V0_6_0;
+    let goes_back =
+        is_foremost && next.lsn < seen.lsn && !state.replays(Earlier::HidesWalLeftInArchive);
     let left_behind = if goes_back { state.bytes_left_behind(seen) } else { None };
     let archive = archive(state, store)?;
     if !is_current || archive.next != seen {
