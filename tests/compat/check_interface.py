@@ -1,4 +1,4 @@
-"""Checks that programs written for the recorded versions work with a howdah binary."""
+"""Checks that programs written for the previous release work with a howdah binary."""
 
 import argparse
 import sys
@@ -15,44 +15,35 @@ from howdah_compat.operations_scenario import observe_operations
 from howdah_compat.process import Program
 from howdah_compat.rendered_chart import check_rendering
 from howdah_compat.report import Report, progress_log, run_checks
-from howdah_compat.versions import REPOSITORY, recorded_versions
+from howdah_compat.versions import REPOSITORY, previous_version
 
 
 def check_syntax(program: Program, report: Report) -> None:
-    log = progress_log()
+    log, version = progress_log(), previous_version()
+    contract = version.contract()
+    log("command line")
+    check_command_line(program, contract, report)
+    log("configuration")
     with configuration_probe(program) as probe:
-        for version in recorded_versions():
-            contract = version.contract()
-            log(f"command line of {version.name}")
-            check_command_line(program, contract, report)
-            log(f"configuration of {version.name}")
-            check_configuration(probe, contract, version.directory / "examples", report)
-            if "chart" in contract:
-                check_chart(contract["chart"], read_chart(REPOSITORY), report)
-    for version in recorded_versions():
-        if "chart" in version.contract():
-            log(f"what the chart of {version.name} renders")
-            check_rendering(version.name, report)
+        check_configuration(probe, contract, version.directory / "examples", report)
+    log("chart")
+    check_chart(contract["chart"], read_chart(REPOSITORY), report)
+    check_rendering(version.name, report)
 
 
 def check_cluster(program: Program, report: Report) -> None:
-    """One run of the scenario serves all versions."""
-    contracts = [version.contract() for version in recorded_versions()]
-    rest_paths = [path for contract in contracts for path in contract["rest_paths"]]
-    observer = Observer(program, progress_log(), contracts)
+    contract = previous_version().contract()
+    observer = Observer(program, progress_log(), contract)
     observe_local_commands(observer)
-    observe_clusters(observer, list(dict.fromkeys(rest_paths)))
-    for contract in contracts:
-        compare(contract, observer.result(), report)
+    observe_clusters(observer, contract["rest_paths"])
+    compare(contract, observer.result(), report)
 
 
 def check_operations(program: Program, report: Report) -> None:
-    contracts = [version.contract() for version in recorded_versions()]
-    recorded = [contract["operations"] for contract in contracts if "operations" in contract]
-    observer = Observer(program, progress_log(), recorded)
+    contract = previous_version().contract()["operations"]
+    observer = Observer(program, progress_log(), contract)
     observe_operations(observer)
-    for operations in recorded:
-        compare(operations, observer.result(), report)
+    compare(contract, observer.result(), report)
 
 
 PARTS = {"syntax": check_syntax, "cluster": check_cluster, "operations": check_operations}

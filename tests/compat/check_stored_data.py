@@ -120,6 +120,41 @@ def check_cluster(
             check_restore(members, expected, name, report)
 
 
+def end_maintenance_without_leader(members: Members) -> None:
+    """A leader in maintenance mode can write without a lease, so an operator must rule that out."""
+
+    def has_resumed(status: Any) -> bool:
+        if status["pause_wanted"]:
+            members.program.run("resume")
+        elif status["pause"]:
+            members.program.run("failover", "--leader-is-stopped", "--yes")
+        return bool(status["quorum"]) and not status["pause_wanted"] and not status["pause"]
+
+    members.wait_for(has_resumed, "maintenance mode does not end")
+
+
+def check_without_leader(
+    fixture: Path, expected: Expected, binary: Path, postgres_bin: Path, report: Report
+) -> None:
+    """Starts a cluster without its last leader, which returns when the others accept writes."""
+    subject, missing = f"{fixture.name}, one member missing", expected["seen"]["history"][-1]["to"]
+    with (
+        restored_members(fixture, *LOG_PARTS, *DATA_PARTS) as root,
+        Members(root, binary, postgres_bin) as members,
+    ):
+        members.start(*(name for name in NAMES if name != missing))
+        end_maintenance_without_leader(members)
+        members.wait_until_healthy(running=len(NAMES) - 1, without=missing)
+        lengthen_lease(members, expected["seen"]["config"])
+        report.check_equal(f"{subject}, rows", expected["seen"]["ledger"], read_ledger())
+        insist_as_application("insert into written values (1000000) on conflict do nothing")
+        members.start(missing)
+        members.wait_until_healthy()
+        compare_state(
+            expected["seen"], read_state(members), (expected["root"], root), subject, report
+        )
+
+
 def check(version: Path, binary: Path, report: Report) -> None:
     log = progress_log()
     fixtures = [(version / "fixtures" / name, read_expected(version, name)) for name in FIXTURES]
@@ -132,6 +167,10 @@ def check(version: Path, binary: Path, report: Report) -> None:
         log(f"{fixture.name}: start with all data")
         with restored_store(fixture, "backups" in expected["seen"]):
             check_cluster(fixture, expected, binary, postgres_bin, report, log)
+        if fixture.name == "quorum":
+            log(f"{fixture.name}: start without the last leader")
+            recorded = read_expected(version, fixture.name)
+            check_without_leader(fixture, recorded, binary, postgres_bin, report)
     for name in FEATURE_FIXTURES:
         if (fixture := version / "fixtures" / name).exists():
             log(f"{name}: start with all data")

@@ -11,11 +11,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from howdah_compat.breaks import BREAKS, without
 from howdah_compat.chart import check_chart, read_chart
+from howdah_compat.checksums import compare_checksums
 from howdah_compat.command_line import check_command_line
 from howdah_compat.compare import agrees, compare, compare_document
 from howdah_compat.configuration import check_configuration_key, configuration_probe
-from howdah_compat.contract import Observations
+from howdah_compat.contract import Observations, read_contract
 from howdah_compat.feature_level import HEADER, snapshot_level
 from howdah_compat.fixtures import FIXTURES, extract
 from howdah_compat.mixed_commands import audit_problem
@@ -28,11 +30,18 @@ from howdah_compat.situations import describe_findings
 from howdah_compat.stored_membership import compare_membership
 from howdah_compat.stored_operations import compare_operations
 from howdah_compat.stored_state import RECENT_TOKEN, compare_state, read_expected
-from howdah_compat.versions import REPOSITORY, ROOT, RecordedVersion, recorded_versions
+from howdah_compat.versions import (
+    REPOSITORY,
+    ROOT,
+    RecordedVersion,
+    previous_version,
+    recorded_versions,
+)
 
 BINARY = Path(os.environ["HOWDAH"])
 VERSION = RecordedVersion(ROOT / "654b183")
-CONTRACT = VERSION.contract()
+PREVIOUS = previous_version()
+CONTRACT = PREVIOUS.contract()
 SECOND_VERSION = RecordedVersion(ROOT / "6b2bed83")
 THIRD_VERSION = RecordedVersion(ROOT / "4ad74821")
 Changes = list[tuple[str, Callable[[Any], object]]]
@@ -54,13 +63,21 @@ class RecordedFilesTest(ChecksTest):
             self.assert_failures(report)
 
     def test_all_recorded_versions_are_listed(self) -> None:
-        directories = {path.parent for path in ROOT.glob("*/contract.json")}
+        directories = {path.parent for path in ROOT.glob("*/SHA256SUMS")}
         self.assertEqual(directories, {version.directory for version in recorded_versions()})
+
+    def test_the_release_notes_name_each_break(self) -> None:
+        notes = (REPOSITORY / "docs/releases.md").read_text().split("\n## ")[1]
+        steps = next(part for part in notes.split("\n### ") if part.startswith("What you must do"))
+        recorded = read_contract(PREVIOUS.directory / "contract.json")
+        for words, pattern in BREAKS.items():
+            self.assertIn(f"`{words}`", steps)
+            self.assertTrue(without(recorded, pattern) != recorded, f"{words} is no break")
 
     def test_changed_files_are_detected(self) -> None:
         with scratch_directory() as directory:
-            version = RecordedVersion(directory / VERSION.name)
-            shutil.copytree(VERSION.directory, version.directory)
+            version = RecordedVersion(directory / PREVIOUS.name)
+            shutil.copytree(PREVIOUS.directory, version.directory)
             contract = version.directory / "contract.json"
             lines = contract.read_text().splitlines(keepends=True)
             lines.remove(next(line for line in lines if '"HOWDAH_TOKEN_FILE":' in line))
@@ -177,7 +194,7 @@ class InterfaceTest(ChecksTest):
 
 class OperationsTest(ChecksTest):
     def setUp(self) -> None:
-        self.contract = SECOND_VERSION.contract()["operations"]
+        self.contract = CONTRACT["operations"]
 
     def test_incompatible_changes_are_detected(self) -> None:
         finding = "doctor [first standby stopped]: warning 1 about the first standby"
@@ -233,7 +250,7 @@ class OperationsTest(ChecksTest):
 
 class ChartTest(ChecksTest):
     def test_only_incompatible_changes_are_detected(self) -> None:
-        recorded = THIRD_VERSION.contract()["chart"]
+        recorded = CONTRACT["chart"]
         # The path of an object in the chart, keys to set in it, and the expected failures.
         values = "schema.properties"
         changes: list[tuple[str, dict[str, Any], list[str]]] = [
@@ -305,6 +322,16 @@ class UpgradeTest(ChecksTest):
         ):
             snapshot = HEADER.pack(b"magic", 2, 4, len(state)) + b"meta" + state + b"csum"
             self.assertEqual(level, snapshot_level(snapshot))
+
+    def test_states_count_as_equal_only_if_they_were_compared(self) -> None:
+        for new, expected in (
+            ({7: 70, 8: 80}, []),
+            ({7: 70, 8: 81}, ["differ after the entries [8]"]),
+            ({9: 90}, ["never had the same index"]),
+        ):
+            report = Report()
+            compare_checksums({6: 60, 7: 70, 8: 80}, new, "", report)
+            self.assert_failures(report, *expected)
 
     def test_incomplete_audit_logs_are_detected(self) -> None:
         create, revoke, pause = (

@@ -51,26 +51,14 @@ parts! {
     stored_data_4ad74821,
     stored_data_45ae98b6,
     stored_data_bceb48d0,
-    program_654b183,
-    program_6b2bed83,
-    program_4ad74821,
-    program_45ae98b6,
-    program_bceb48d0,
-    // tier: deploy
-    // prepares: release-654b183
-    upgrade_654b183,
-    // tier: deploy
-    // prepares: release-6b2bed83
-    upgrade_6b2bed83,
-    // tier: deploy
-    // prepares: release-4ad74821
-    upgrade_4ad74821,
-    // tier: deploy
-    // prepares: release-45ae98b6
-    upgrade_45ae98b6,
+    stored_data_99c4a3ad,
+    program,
     // tier: gate deploy
+    // prepares: release-99c4a3ad
+    upgrade,
+    // tier: deploy
     // prepares: release-bceb48d0
-    upgrade_bceb48d0,
+    refused_upgrade,
 }
 
 #[test]

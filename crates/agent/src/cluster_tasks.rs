@@ -9,12 +9,12 @@ use howdah_operations::scheduler;
 use howdah_postgres::local::LocalPostgres;
 
 pub(crate) fn start(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
-    node.tasks.spawn("scheduled operations", node.clone(), scheduler::run);
+    node.spawn_work("scheduled operations", node.clone(), scheduler::run);
     keep_in_force(node, postgres.clone());
     if let Some(postgres) = postgres {
-        node.tasks.spawn("migrations", (node.clone(), postgres.clone()), howdah_migration::run);
-        node.tasks.spawn("failback", node.clone(), scheduler::run_failbacks);
-        node.tasks.spawn("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
+        node.spawn_work("migrations", (node.clone(), postgres.clone()), howdah_migration::run);
+        node.spawn_work("failback", node.clone(), scheduler::run_failbacks);
+        node.spawn_work("scheduled drills", (node.clone(), postgres), scheduler::run_drills);
     }
     if let Some(webhook) = node.config.webhook.clone() {
         node.tasks.spawn("notifications", (node.clone(), webhook), howdah_notifications::run);
@@ -35,7 +35,7 @@ fn keep_in_force(node: &Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
         tasks.spawn("labels of the pods", node.clone(), kubernetes::labels::run);
     }
     if let Some(file) = config.apply_file.clone() {
-        tasks.spawn(
+        node.spawn_work(
             "apply_file",
             (Local { node: node.clone(), postgres }, file),
             howdah_apply_file::run,

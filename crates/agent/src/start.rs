@@ -215,7 +215,7 @@ impl Agent {
         let install = install.map_err(|why| StartError::Foreign(why.to_string()))?;
         warn_if_unencrypted(&config, &install);
         directories::prepare(&config, install.major).map_err(StartError::Directory)?;
-        let (node, commands) = Box::pin(open_node(config)).await?;
+        let (node, commands) = Box::pin(open_node(config, guard.is_too_old())).await?;
         let data_lock = lock_data_dir(&node.config).await?;
         let postgres = LocalPostgres::new(
             node.configured(),
@@ -277,7 +277,7 @@ async fn run_witness(
     events: std::sync::mpsc::Receiver<Event>,
 ) -> Result<End, StartError> {
     directories::prepare_witness(&config).map_err(StartError::Directory)?;
-    let (node, commands) = Box::pin(open_node(config)).await?;
+    let (node, commands) = Box::pin(open_node(config, guard.is_too_old())).await?;
     let witness = Witness { node: node.clone(), metrics: Arc::default(), guard, program };
     start_node(&node, &witness.metrics, None).await?;
     let (inbox_sender, inbox) = mpsc::unbounded_channel();
@@ -294,6 +294,7 @@ async fn run_witness(
 /// Loads the certificates, and opens the replicated log.
 async fn open_node(
     config: Config,
+    has_old_guard: bool,
 ) -> Result<(Arc<NodeHandle>, mpsc::Receiver<PendingCommand>), StartError> {
     config
         .derive_certificates()
@@ -302,7 +303,7 @@ async fn open_node(
     let access = config.access().map_err(|why| StartError::Other(format!("tls: {why}")))?;
     let log = open_log(&config, config.timings(), &access).await.map_err(StartError::Store)?;
     let (local_commands, commands) = LocalCommands::channel();
-    let node = Arc::new(NodeHandle::new(config, access, log, local_commands));
+    let node = Arc::new(NodeHandle::new(config, access, log, local_commands, has_old_guard));
     node.problems.set(Detector::Password, node.config.weak_password());
     Ok((node, commands))
 }
@@ -344,28 +345,33 @@ fn start_tasks(
     context: &Arc<Context>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
 ) -> Result<(), StartError> {
-    let tasks = &context.node.tasks;
+    let node = &context.node;
+    let tasks = &node.tasks;
     let postgres = &context.postgres;
     // Fails only if the control loop has ended.
     let report = move |event| drop(inbox_sender.send(LoopEvent::Member(event)));
     let reporting = (postgres.probes.clone(), report.clone());
-    tasks.spawn("PostgreSQL probe", reporting.clone(), |(probes, report)| probes.watch(report));
-    tasks.spawn("disk probe", reporting.clone(), |(probes, report)| probes.watch_disk(report));
-    tasks.spawn("check of sessions and commits", reporting, |(probes, report)| {
+    node.spawn_work("PostgreSQL probe", reporting.clone(), |(probes, report)| probes.watch(report));
+    node.spawn_work("disk probe", reporting.clone(), |(probes, report)| probes.watch_disk(report));
+    node.spawn_work("check of sessions and commits", reporting, |(probes, report)| {
         probes.watch_clients(report)
     });
-    tasks.spawn("regular checks", postgres.clone(), howdah_postgres::problems::watch);
-    tasks.spawn("member addresses", context.clone(), member_addresses::run);
+    node.spawn_work("regular checks", postgres.clone(), howdah_postgres::problems::watch);
+    node.spawn_work("member addresses", context.clone(), member_addresses::run);
     tasks.spawn("member record", context.clone(), |context| {
         member_record::run(context.node.clone(), Some(context.postgres.clone()))
     });
     tasks.spawn("distance", context.node.clone(), crate::upkeep::distance::run);
-    tasks.spawn("ports of the other members", context.clone(), crate::upkeep::reachability::run);
-    tasks.spawn("last commit", context.clone(), crate::upkeep::last_commit::run);
-    tasks.spawn("orphaned sessions", context.clone(), crate::client_access::orphans::run);
-    tasks.spawn("major upgrades", context.clone(), crate::upgrade::watch);
-    tasks.spawn("passwords", context.clone(), passwords::run);
-    tasks.spawn("cluster-wide settings", context.clone(), settings::run);
+    node.spawn_work(
+        "ports of the other members",
+        context.clone(),
+        crate::upkeep::reachability::run,
+    );
+    node.spawn_work("last commit", context.clone(), crate::upkeep::last_commit::run);
+    node.spawn_work("orphaned sessions", context.clone(), crate::client_access::orphans::run);
+    node.spawn_work("major upgrades", context.clone(), crate::upgrade::watch);
+    node.spawn_work("passwords", context.clone(), passwords::run);
+    node.spawn_work("cluster-wide settings", context.clone(), settings::run);
     if context.node.config.log.with_postgresql {
         tasks.spawn("PostgreSQL's log", postgres.log_copy.clone(), LogCopy::copy_log);
     }

@@ -12,7 +12,7 @@ use howdah_core::forecast::first_unmet;
 use howdah_core::message::ProblemCode;
 use howdah_core::procedure::Work;
 use howdah_core::status::ClusterView;
-use howdah_core::{MemberName, OperationError, Settings, WallTime, level};
+use howdah_core::{MemberName, OperationError, Settings, WallTime};
 
 use crate::kubernetes::is_of_own_release;
 
@@ -61,7 +61,6 @@ pub(super) fn is_in_charge(view: &ClusterView<'_>) -> bool {
 /// Whether the file may be applied now. Unlike the command, it does not replace a `howdah apply` that is in progress.
 pub(super) fn accepts_changes(view: &ClusterView<'_>) -> bool {
     view.state.activities().all(|activity| activity.answer(ActivityRequest::Apply) == Ruling::Allow)
-        && view.state.feature_level >= level::V0_3_0
 }
 
 /// Whether the cluster differs from the file on purpose: in maintenance mode, or because the chart's Job removes members before
@@ -171,12 +170,6 @@ pub(super) fn upgrade(
         .is_some_and(|last| last.way_back == WayBack::Taken && last.plan.to == to)
     {
         return failed(&"was undone; remove postgres.major, or run `howdah upgrade`");
-    }
-    // Below feature level 5, the log does not say for which file an earlier attempt was made.
-    if state.feature_level < level::V0_5_0 && !state.upgrades.is_unused() {
-        return Err(Obstacle::Waiting(
-            "the upgrade waits until all members run this version of Howdah".to_owned(),
-        ));
     }
     if state.requested.upgrade.is_some_and(|(tried, at)| tried == to && at >= changed_at) {
         return failed(&"was cancelled; see `howdah events`, and run `howdah upgrade`");

@@ -12,7 +12,7 @@ use howdah_core::forecast::first_unmet;
 use howdah_core::procedure::Work;
 use howdah_core::progress::Progress;
 use howdah_core::provision::{self, Objects};
-use howdah_core::{MemberName, Rejection, level};
+use howdah_core::{MemberName, Rejection};
 use howdah_node::{NodeHandle, clock};
 use howdah_operations::commands::provision::Provision;
 use howdah_operations::commands::settings::{self, EditError};
@@ -84,7 +84,7 @@ impl Steps<'_> {
             }
             Work::Blocked(why) => Some(format!("cannot remove a member: {why}")),
             Work::Remove(name) => self.remove(&name, desired).await.map(|()| None)?,
-            Work::Restart(_) if node.state().feature_level < level::V0_4_0 => None,
+
             Work::Restart(sequence) => {
                 runner::run(node, &self.caller(), procedure::Begin(*sequence)).await?;
                 self.announce("began a rolling restart", &[]).await;

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_config::{Config, HostPort, default_path};
+use howdah_core::level::PREVIOUS_LEVEL;
 use howdah_core::report::ClusterReport;
 use howdah_pki::{Paths, TlsStore, TokenClientTls, files, token};
 use howdah_rpc::access::Access;
@@ -32,6 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 /// Interval between requests to successive addresses, so that the first address usually wins if all members answer.
 const INTERVAL: Duration = Duration::from_millis(60);
+const TOO_OLD: &str = "the cluster has members before version 0.6.0; upgrade them to 0.6.0 first, or stop all members and \
+                       start them with this version";
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7432";
 
 /// A connection to a member, and the member's view of the cluster.
@@ -335,13 +338,37 @@ async fn reach_except(endpoints: &Endpoints, except: &str) -> Result<Reached, Fa
     })
 }
 
+/// Whether the cluster has members before the previous release. Those before 0.4.0 report no level.
+pub fn is_too_old(status: &ClusterReport) -> bool {
+    let has_begun = status.feature_level > 0 || status.leader.is_some();
+    has_begun && status.feature_level < PREVIOUS_LEVEL
+}
+
+/// For a request of which such members would ignore a part, or after which they could not continue.
+///
+/// # Errors
+/// `Failure::Refused` if the cluster has such members.
+pub fn require_supported(status: &ClusterReport) -> Result<(), Failure> {
+    if is_too_old(status) {
+        return Err(Failure::Refused(
+            "nothing was changed, because the members are too old for this command".to_owned(),
+        ));
+    }
+    Ok(())
+}
+
 async fn ask(address: &str, endpoints: &Endpoints) -> Result<Reached, String> {
     let mut client = endpoints.client(address)?;
     let answer = client.status(StatusRequest { watch: false }).await;
     let mut stream = answer.map_err(|status| root_cause(&status))?.into_inner();
     match stream.message().await {
         Ok(Some(status)) => {
-            Ok(Reached { client, status: status.into(), address: address.to_owned() })
+            static WARNING: std::sync::Once = std::sync::Once::new();
+            let status = ClusterReport::from(status);
+            if is_too_old(&status) {
+                WARNING.call_once(|| crate::output::warn(TOO_OLD));
+            }
+            Ok(Reached { client, status, address: address.to_owned() })
         }
         Ok(None) => Err("an empty answer".to_owned()),
         Err(status) => Err(root_cause(&status)),

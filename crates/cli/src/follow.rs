@@ -73,24 +73,14 @@ async fn ask(mut client: Client, epoch: Epoch) -> Result<Overview, Failure> {
     )
     .await;
     let answer = answer.map_err(|_| Failure::Error("the member does not answer".to_owned()))?;
-    document(
-        answer.map(|overview_response| overview_response.into_inner().json),
-        "0.3.0; use `howdah list -W`",
-    )
+    document(answer.map(|overview_response| overview_response.into_inner().json))
 }
 
-/// Reads the JSON document in an answer. `needed` names the first version that has the method.
+/// Reads the JSON document in an answer.
 pub fn document<T: serde::de::DeserializeOwned>(
     answer: Result<String, tonic::Status>,
-    needed: &str,
 ) -> Result<T, Failure> {
-    let json = answer.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => {
-            Failure::Error(format!("this needs members of version {needed}"))
-        }
-        _ => status.into(),
-    })?;
-    serde_json::from_str(&json)
+    serde_json::from_str(&answer?)
         .map_err(|why| Failure::Error(format!("cannot read the member's answer: {why}")))
 }
 

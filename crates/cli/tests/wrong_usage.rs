@@ -80,7 +80,7 @@ const INVALID: &[(&str, &str)] = &[
     ("haproxy config --read *:5000", "the same address"),
     ("haproxy config --agent-port 0", "--agent-port"),
     ("pgbouncer config --proxy 5000", "HOST:PORT"),
-    ("pgbouncer config --door 10.0.0.1", "HOST:PORT"),
+    ("pgbouncer config --proxy 10.0.0.1", "HOST:PORT"),
     ("pgbouncer config --listen 6432", "HOST:PORT"),
     ("completions tcsh", "tcsh"),
     ("demo --members 0", "0"),

@@ -10,8 +10,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use howdah_consensus::{Node, Options, Timings};
-use howdah_core::cluster::command::Renew;
-use howdah_core::{Command, Epoch, Incarnation, Lsn, MemberName, Nonce, Settings};
+use howdah_core::cluster::command::{Renew, UpsertMember};
+use howdah_core::{
+    Command, Epoch, FEATURE_LEVEL, Incarnation, Lsn, MemberName, MemberRecord, Nonce, Settings,
+    WallTime,
+};
 
 const LIMIT_BYTES: u64 = 64 * 1024 * 1024;
 const RENEWALS: u64 = 100_000;
@@ -82,6 +85,10 @@ async fn start(dir: &Path) -> Result<Node, Failure> {
 
 async fn soak(dir: &Path, renewals: u64, concurrent: u64) -> Result<u64, Failure> {
     let node = start(dir).await?;
+    // A renewal is proposed only when a member has reported its feature level.
+    let member = MemberRecord { feature_level: FEATURE_LEVEL, ..MemberRecord::default() };
+    node.propose(UpsertMember { name: "n1".into(), member, at: WallTime(0) }.into(), TIMEOUT)
+        .await?;
     let (began, mut largest, mut done, mut last) = (Instant::now(), 0, 0, 0);
     while done < renewals {
         let many = concurrent.min(renewals - done);

@@ -311,10 +311,10 @@ pub(crate) async fn ask_to_join(
     Err(None)
 }
 
-/// Why the request was refused. Version 0.1.0 sends a text.
+/// Why the request was refused.
 fn refusal_text(answer: &JoinResponse) -> String {
     let refusal = serde_json::from_slice::<JoinRefusal>(&answer.refusal);
-    refusal.map_or_else(|_| answer.reason.clone(), |refusal| refusal.to_string())
+    refusal.map(|refusal| refusal.to_string()).unwrap_or_default()
 }
 
 async fn ask(core: &NodeCore, address: &str) -> Option<JoinResponse> {

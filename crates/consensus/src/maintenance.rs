@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::level::V0_3_0;
 use howdah_core::{FEATURE_LEVEL, NodeId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
@@ -187,13 +186,7 @@ fn delays_early_election(core: &NodeCore) -> bool {
 pub(crate) async fn record_feature_level(core: Arc<NodeCore>) {
     let mut applied = core.applied.clone();
     let mut recorded = core.snapshot_level;
-    loop {
-        if recorded >= V0_3_0 {
-            core.context.store().use_recent_file();
-        }
-        if recorded >= FEATURE_LEVEL {
-            return;
-        }
+    while recorded < FEATURE_LEVEL {
         let (index, level) = {
             let applied = applied.borrow_and_update();
             (applied.index, applied.state.feature_level)

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use howdah_core::cluster::command::{FoundGroup, RetireNode};
-use howdah_core::cluster::history::format1::TYPED_FACTS;
+
 use howdah_core::cluster::membership::JoinRefusal;
 use howdah_core::cluster::voters::{self, Contact, Node, VoterStep};
 use howdah_core::text::Diagnostic;
@@ -29,11 +29,8 @@ const MAX_LEARNER_LAG: u64 = 50;
 
 type Change = ChangeMembers<u64, Peer>;
 
-pub(crate) fn refuse(core: &NodeCore, refusal: &JoinRefusal) -> JoinResponse {
-    // Version 0.1.0 reads only the text in `reason`.
-    let needs_text = core.applied.borrow().state.feature_level < TYPED_FACTS;
+pub(crate) fn refuse(refusal: &JoinRefusal) -> JoinResponse {
     JoinResponse {
-        reason: if needs_text { refusal.to_string() } else { String::new() },
         refusal: serde_json::to_vec(refusal).unwrap_or_default(),
         ..JoinResponse::default()
     }
@@ -65,7 +62,7 @@ pub(crate) async fn join(core: &NodeCore, request: JoinRequest) -> JoinResponse 
     if metrics.current_leader != Some(core.context.me) {
         return JoinResponse {
             leader_address: core.leader_address().unwrap_or_default(),
-            ..refuse(core, &JoinRefusal::NotRaftLeader)
+            ..refuse(&JoinRefusal::NotRaftLeader)
         };
     }
     let peer = Peer { member: request.member.clone(), address: request.address.clone() };
@@ -77,7 +74,7 @@ pub(crate) async fn join(core: &NodeCore, request: JoinRequest) -> JoinResponse 
         Some(known) => {
             let refusal = address::why_not_moved(core, request.node_id, &known, &peer.address);
             if let Some(refusal) = refusal.await {
-                return refuse(core, &refusal);
+                return refuse(&refusal);
             }
             let nodes = BTreeMap::from([(request.node_id, peer)]);
             change(core, Change::SetNodes(nodes)).await
@@ -88,7 +85,7 @@ pub(crate) async fn join(core: &NodeCore, request: JoinRequest) -> JoinResponse 
                 .find(|(_, node)| node.member == request.member)
                 .map(|(id, node)| (*id, node.clone()));
             if let Some((id, node)) = former {
-                return refuse(core, &replace(core, id, &node).await);
+                return refuse(&replace(core, id, &node).await);
             }
             add_learner(core, request.node_id, peer).await
         }
@@ -99,7 +96,7 @@ pub(crate) async fn join(core: &NodeCore, request: JoinRequest) -> JoinResponse 
             cluster_id: core.context.cluster_id(),
             ..JoinResponse::default()
         },
-        Err(why) => refuse(core, &JoinRefusal::ChangeFailed(Diagnostic(why))),
+        Err(why) => refuse(&JoinRefusal::ChangeFailed(Diagnostic(why))),
     }
 }
 

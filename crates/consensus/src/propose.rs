@@ -10,11 +10,12 @@ use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::{Command, Outcome};
 use openraft::error::{ClientWriteError, RaftError};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Code;
 
 use crate::discarded;
 use crate::node::NodeCore;
+use crate::store::Applied;
 use crate::types::{Logged, Reply};
 
 /// Pause before a command is sent again if no leader accepted it.
@@ -45,9 +46,6 @@ pub enum ProposeError {
 }
 
 /// Why it is not known whether a command was applied.
-///
-/// Version 0.1.0 exchanges a text instead. Its texts are decoded as `Diagnostic`, and it accepts the names of the other
-/// variants as texts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum UnknownCause {
     #[error("it was not applied in time")]
@@ -72,18 +70,6 @@ pub(crate) enum ProposeAnswer {
     NotLeader,
     /// See [`ProposeError::Unknown`].
     Unknown(UnknownCause),
-}
-
-impl ProposeAnswer {
-    /// The answer as members of the cluster's feature level can decode it.
-    pub(crate) fn for_level(self, feature_level: u32) -> Self {
-        match self {
-            Self::Done { index, outcome } => {
-                Self::Done { index, outcome: outcome.for_level(feature_level) }
-            }
-            other => other,
-        }
-    }
 }
 
 /// Appends a command to the log if this node is the leader, and waits until it is applied.
@@ -173,7 +159,15 @@ pub(crate) async fn propose(
     command: &Command,
     timeout: Duration,
 ) -> Result<Proposed, ProposeError> {
-    let level = core.applied.borrow().state.feature_level;
+    let deadline = Instant::now() + timeout;
+    // The level is 0 until the first member has registered, and until a node that has just started has applied its log.
+    let mut applied = core.applied.clone();
+    let is_known =
+        |applied: &Applied| applied.state.feature_level > 0 || command.clone().for_level(0).is_ok();
+    let level = match timeout_at(deadline, applied.wait_for(is_known)).await {
+        Ok(Ok(applied)) => applied.state.feature_level,
+        _ => return Err(ProposeError::NotReady(timeout)),
+    };
     let logged = Logged::new(&command.clone().for_level(level)?)
         .map_err(|error| ProposeError::Refused(error.to_string()))?;
     if logged.len() > MAX_COMMAND_BYTES {
@@ -182,7 +176,6 @@ pub(crate) async fn propose(
             logged.len()
         )));
     }
-    let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
         let left = deadline - Instant::now();
         let answer = match core.leader().filter(|_| !crate::address::has_changed(core)) {
@@ -221,19 +214,4 @@ pub(crate) async fn propose(
         }
     }
     Err(ProposeError::NotReady(timeout))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn version_0_1_0_and_this_one_decode_each_others_unknown_results() {
-        let sent = serde_json::to_string(&ProposeAnswer::Unknown(UnknownCause::NoCommand)).unwrap();
-        assert_eq!(sent, r#"{"Unknown":"NoCommand"}"#);
-        let old = r#"{"Unknown":"it was not applied in time"}"#;
-        let received: ProposeAnswer = serde_json::from_str(old).unwrap();
-        let ProposeAnswer::Unknown(cause) = received else { panic!("{received:?}") };
-        assert_eq!(cause.to_string(), "it was not applied in time");
-    }
 }

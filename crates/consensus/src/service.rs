@@ -176,8 +176,8 @@ impl Raft for RaftService {
         logged.command().map_err(|error| {
             Status::invalid_argument(format!("this node does not support the command: {error}"))
         })?;
-        let level = self.0.applied.borrow().state.feature_level;
-        let result = propose_here(&self.0, logged, PROPOSE_TIMEOUT).await.for_level(level);
+
+        let result = propose_here(&self.0, logged, PROPOSE_TIMEOUT).await;
         let payload = serde_json::to_vec(&result).map_err(|error| {
             Status::internal(format!("the response cannot be encoded: {error}"))
         })?;
@@ -266,7 +266,7 @@ impl Raft for RaftService {
             None
         };
         Ok(Response::new(match refusal {
-            Some(refusal) => membership::refuse(&self.0, &refusal),
+            Some(refusal) => membership::refuse(&refusal),
             None => membership::join(&self.0, request).await,
         }))
     }

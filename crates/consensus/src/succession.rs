@@ -233,11 +233,9 @@ pub(crate) async fn adopt(options: &Options, opened: &Opened) -> io::Result<bool
             (options.settings.profile, options.settings.ttl_ms);
     }
     // This is the only way to turn a cluster into a standby cluster.
-    if state.feature_level >= howdah_core::level::V0_4_0 {
-        let settings = &mut state.settings;
-        settings.standby_cluster =
-            settings.standby_cluster.take().or(options.settings.standby_cluster.clone());
-    }
+    let settings = &mut state.settings;
+    settings.standby_cluster =
+        settings.standby_cluster.take().or(options.settings.standby_cluster.clone());
     let start = Start::Found { state, index: group.index(), address: options.self_addr.clone() };
     Successor { replaces, start }.write(&options.dir)?;
     opened.handle.close().await.map(|()| true)

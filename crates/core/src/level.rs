@@ -1,126 +1,63 @@
 //! Feature levels: what the members of a release can decode and apply.
 //!
 //! Each member reports [`FEATURE_LEVEL`], and the cluster uses the lowest level of its members,
-//! `ClusterState::feature_level`. A new command, a new variant of an enum that a command can contain, and a changed rule
-//! in `apply` get the level of the next release. `tests/released.rs` checks that nothing is added to a released level.
-//!
-//! Conditions on a level are not removed when a release becomes old:
-//!
-//! - Those in `cluster`, and the texts in `cluster/history/format1.rs`, are permanent. A stored log has entries of the level at
-//!   which they were written. Members replay it from different snapshots, and must all get the same state.
-//! - All others, and the reader of the store of 0.1.0, serve members that still run an older version. They stay for as long as
-//!   docs/upgrade.md promises a rolling upgrade from each version. One stopped member can keep the level low for any time.
+//! `ClusterState::feature_level`. This version works at its own level and at that of the previous release. Only
+//! `cluster::earlier` knows lower ones.
 
-pub const V0_1_0: u32 = 1;
-/// Adds typed facts instead of sentences, changes of the settings, schedules, backups and incidents.
-pub const V0_2_0: u32 = 2;
-/// Adds changes of the membership, recoveries, early elections and the journal.
-pub const V0_3_0: u32 = 3;
-/// Adds procedures, major upgrades, sites and standby clusters.
-pub const V0_4_0: u32 = 4;
-/// Adds fetches of WAL in elections, a second store, and the table of activities.
-pub const V0_5_0: u32 = 5;
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use serde::Serialize;
+use serde_content::{Data, Serializer, Value};
+
 pub const V0_6_0: u32 = 6;
+pub const V0_7_0: u32 = 7;
 
 /// The highest feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = V0_6_0;
+pub const FEATURE_LEVEL: u32 = V0_7_0;
+/// The level of the previous release, whose members can run beside those of this version.
+pub const PREVIOUS_LEVEL: u32 = V0_6_0;
 
-/// A value that a command can contain.
-pub trait Versioned {
-    /// The feature level from which members can decode this value.
-    fn level(&self) -> u32;
+/// Each variant and each field that the previous release can store, as `Type.name` or `Type.Variant.name`.
+/// `tests/released/` derives this list from the types.
+static RELEASED: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| include_str!("level/released.txt").lines().collect());
+
+/// Whether the previous release knows each variant and each field in this value, however deeply it is nested. It would end
+/// at an unknown variant, and would ignore an unknown field, so that the members' states would differ.
+pub fn is_released(value: &impl Serialize) -> bool {
+    Serializer::new().human_readable().serialize(value).is_ok_and(|value| has_only_released(&value))
 }
 
-/// Implements [`Versioned`].
-///
-/// For an enum, it takes the variants of each level; a missing variant does not compile. A variant, like a struct, names
-/// those of its fields that are `Versioned` themselves: `Rejected(why)`, or `JobFailed { job }`.
-macro_rules! levels {
-    (struct $name:ident { $($field:ident),+ }) => {
-        impl $crate::level::Versioned for $name {
-            fn level(&self) -> u32 {
-                $crate::level::V0_1_0$(.max($crate::level::Versioned::level(&self.$field)))+
-            }
+fn has_only_released(value: &Value<'_>) -> bool {
+    match value {
+        Value::Struct(value) => has_released_data(&value.name, &value.data),
+        Value::Enum(value) => {
+            let variant = format!("{}.{}", value.name, value.variant);
+            RELEASED.contains(&*variant) && has_released_data(&variant, &value.data)
         }
-    };
-    (enum $name:ident {
-        $($level:ident: [$($variant:ident $(($only:ident))? $({ $($field:ident),+ })?),* $(,)?],)+
-    }) => {
-        impl $name {
-            /// Each variant, and the level that has introduced it.
-            pub const VARIANT_LEVELS: &[(&str, u32)] =
-                &[$($((stringify!($variant), $crate::level::$level),)*)+];
+        Value::Seq(values) | Value::Tuple(values) => values.iter().all(has_only_released),
+        Value::Map(entries) => {
+            entries.iter().all(|(key, value)| has_only_released(key) && has_only_released(value))
         }
-
-        impl $crate::level::Versioned for $name {
-            fn level(&self) -> u32 {
-                match self {
-                    $($(Self::$variant { $(0: $only,)? $($($field,)+)? .. } => {
-                        $crate::level::$level
-                            $(.max($crate::level::Versioned::level($only)))?
-                            $($(.max($crate::level::Versioned::level($field)))+)?
-                    })*)+
-                }
-            }
-        }
-    };
-}
-pub(crate) use levels;
-
-/// Implements [`Versioned`] for types that all releases can decode.
-macro_rules! in_all_releases {
-    ($($name:ty),+) => {
-        $(impl Versioned for $name {
-            fn level(&self) -> u32 {
-                V0_1_0
-            }
-        })+
-    };
-}
-in_all_releases!((), String, crate::ids::MemberName, crate::text::Diagnostic);
-
-impl<T: Versioned> Versioned for &T {
-    fn level(&self) -> u32 {
-        T::level(self)
+        Value::Option(value) => value.as_deref().is_none_or(has_only_released),
+        Value::Unit
+        | Value::Bool(_)
+        | Value::Number(_)
+        | Value::Char(_)
+        | Value::String(_)
+        | Value::Bytes(_) => true,
     }
 }
 
-impl<T: Versioned> Versioned for Box<T> {
-    fn level(&self) -> u32 {
-        T::level(self)
+/// `owner` is the name of the struct, or of the variant.
+fn has_released_data(owner: &str, data: &Data<'_>) -> bool {
+    match data {
+        Data::Unit => true,
+        Data::NewType { value } => has_only_released(value),
+        Data::Tuple { values } => values.iter().all(has_only_released),
+        Data::Struct { fields } => fields.iter().all(|(name, value)| {
+            RELEASED.contains(&*format!("{owner}.{name}")) && has_only_released(value)
+        }),
     }
-}
-
-impl<A: Versioned, B: Versioned> Versioned for (A, B) {
-    fn level(&self) -> u32 {
-        self.0.level().max(self.1.level())
-    }
-}
-
-impl<T: Versioned, E: Versioned> Versioned for Result<T, E> {
-    fn level(&self) -> u32 {
-        self.as_ref().map_or_else(E::level, T::level)
-    }
-}
-
-impl<T: Versioned> Versioned for Option<T> {
-    fn level(&self) -> u32 {
-        highest(self)
-    }
-}
-
-impl<T: Versioned> Versioned for Vec<T> {
-    fn level(&self) -> u32 {
-        highest(self)
-    }
-}
-
-impl<K: Versioned, V: Versioned> Versioned for std::collections::BTreeMap<K, V> {
-    fn level(&self) -> u32 {
-        highest(self)
-    }
-}
-
-fn highest(values: impl IntoIterator<Item: Versioned>) -> u32 {
-    values.into_iter().map(|value| value.level()).max().unwrap_or(V0_1_0)
 }

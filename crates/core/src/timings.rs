@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::levels;
-
 pub const TTL_MIN: Duration = Duration::from_secs(2);
 /// With less, the margin for a suspension would leave no time for beats.
 pub const FAILOVER_AFTER_MIN: Duration = Duration::from_millis(500);
@@ -28,10 +26,6 @@ pub enum Profile {
     /// `ttl` is 2 s. For members in one data center, on machines that are not overloaded.
     Fast,
 }
-
-levels!(enum Profile {
-    V0_1_0: [Default, Fast],
-});
 
 impl Profile {
     pub fn ttl(self) -> Duration {

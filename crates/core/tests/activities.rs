@@ -9,10 +9,8 @@ use std::time::Duration;
 use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::ActivityRequest::*;
 use howdah_core::cluster::activity::{Activity, Ruling};
-use howdah_core::cluster::command::BeginRemoval;
 use howdah_core::cluster::recovery::RecoveryPlan;
 use howdah_core::cluster::sync::choose::Mode;
-use howdah_core::{Outcome, level};
 use howdah_testkit::short_or_long;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 use howdah_testkit::sim::trial::{Disturbance, FOR_GOOD};
@@ -103,15 +101,6 @@ fn dry_run_and_log_agree_and_each_permitted_pair_ends_well() {
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-}
-
-#[test]
-fn the_log_of_version_0_4_0_keeps_its_answers() {
-    let mut state = activities().pop().unwrap().1.state().clone();
-    state.feature_level = level::V0_4_0;
-    assert!(state.admit(KeeperRemoval).is_err());
-    let removal = BeginRemoval { member: "n4".into(), at: Default::default() };
-    assert_eq!(state.apply(u64::MAX, removal.into()), Outcome::Applied);
 }
 
 #[test]

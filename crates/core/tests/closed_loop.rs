@@ -11,8 +11,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use howdah_core::cluster::sync::choose::Mode;
-use howdah_core::level::V0_4_0;
-use howdah_core::{FEATURE_LEVEL, Settings};
+use howdah_core::level::PREVIOUS_LEVEL;
+
+use howdah_core::Settings;
 use howdah_testkit::short_or_long;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 use howdah_testkit::sim::{Exception, Sim};
@@ -534,8 +535,10 @@ fn during_an_upgrade(seed: u64, level: u32) -> Sim {
     }
 }
 
-fn both_promises_hold_during_an_upgrade_from(level: u32) {
-    let totals = run_seeds(|seed| during_an_upgrade(seed, level));
+// tier: basic gate
+#[test]
+fn rolling_upgrade_from_the_previous_version() {
+    let totals = run_seeds(|seed| during_an_upgrade(seed, PREVIOUS_LEVEL));
     check_exceptions(&totals, 10);
     check_commits(&totals);
     let count = |situation| totals.situations.get(situation).copied().unwrap_or(0);
@@ -548,17 +551,4 @@ fn both_promises_hold_during_an_upgrade_from(level: u32) {
         "the level rose only {raised} times"
     );
     assert!(seeds().count() <= 100 || in_elections > 0, "the level never rose during an election");
-}
-
-// tier: basic gate
-#[test]
-fn rolling_upgrade_from_the_previous_version() {
-    both_promises_hold_during_an_upgrade_from(FEATURE_LEVEL - 1);
-}
-
-/// The rules of elections differ at this level.
-// tier: basic gate
-#[test]
-fn rolling_upgrade_from_version_0_4_0() {
-    both_promises_hold_during_an_upgrade_from(V0_4_0);
 }

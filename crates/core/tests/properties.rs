@@ -105,7 +105,12 @@ impl World {
         for index in 0..NAMES.len() {
             let node_id = NodeId(index as u64 + 1);
             let tags = Tags { failover_priority: index as i32 % 3, ..Tags::default() };
-            let member = MemberRecord { node_id, tags, ..MemberRecord::default() };
+            let member = MemberRecord {
+                node_id,
+                tags,
+                feature_level: howdah_core::FEATURE_LEVEL,
+                ..MemberRecord::default()
+            };
             world.commit(Command::from(UpsertMember { name: name(index), member, at: AT }));
         }
         let (member, incarnation) = (name(0), incarnation_of(0));

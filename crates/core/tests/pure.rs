@@ -25,6 +25,7 @@ fn no_dependency_can_do_io() {
     }
     let allowed = [
         "serde",
+        "serde-content",
         "serde_core",
         "serde_derive",
         "thiserror",

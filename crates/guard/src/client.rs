@@ -20,8 +20,8 @@ use nix::sys::socket::{MsgFlags, send};
 use nix::sys::timerfd::TimerFd;
 
 use crate::frame::{FrameError, Frames, encode};
-use crate::version1::{self, Direction};
-use crate::wire::{Event, FD_VARIABLE, FromAgent, FromGuard, Reply, Request, VERSION};
+
+use crate::wire::{Event, FD_VARIABLE, FromAgent, FromGuard, Reply, Request, VERSION, VERSION_MIN};
 
 /// Time limit for the reply to `Hello`.
 const HELLO: Duration = Duration::from_secs(2);
@@ -127,6 +127,11 @@ impl GuardClient {
         Ok((client, events))
     }
 
+    /// Whether the guard's messages are of a version that this agent does not support. Its times are readings of another clock.
+    pub fn is_too_old(&self) -> bool {
+        self.shared.version.load(Ordering::Relaxed) < VERSION_MIN
+    }
+
     pub(crate) fn take_watchdog(&self) -> Option<TimerFd> {
         lock(&self.shared.watchdog).take()
     }
@@ -171,12 +176,9 @@ impl GuardClient {
     /// guard. It is dropped without a call if the connection ends.
     pub fn submit(
         &self,
-        mut request: Request,
+        request: Request,
         on_reply: impl FnOnce(Reply) + Send + 'static,
     ) -> Result<u64, GuardCallError> {
-        if self.shared.version.load(Ordering::Relaxed) < 2 {
-            version1::convert_request(&mut request, Direction::Sent);
-        }
         let id = {
             let mut waiting = lock(&self.shared.waiting);
             let id = waiting.next;
@@ -244,10 +246,7 @@ fn read(mut reader: UnixStream, shared: &std::sync::Weak<Shared>, events: &mpsc:
                     // The receiver may have been dropped. Calls still need their replies.
                     let _ = events.send(event);
                 }
-                Ok(Some(FromGuard::Reply { id, mut reply })) => {
-                    if matches!(&reply, Reply::Status(status) if status.version < 2) {
-                        version1::convert_reply(&mut reply, Direction::Received);
-                    }
+                Ok(Some(FromGuard::Reply { id, reply })) => {
                     let Some(shared) = shared.upgrade() else { return };
                     let on_reply =
                         lock(&shared.waiting).calls.as_mut().and_then(|calls| calls.remove(&id));

@@ -38,7 +38,6 @@ mod spawn;
 pub mod support;
 mod sys;
 pub mod terms;
-mod version1;
 pub mod vip;
 pub mod watchdog;
 pub mod wire;

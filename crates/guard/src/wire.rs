@@ -24,7 +24,7 @@ use crate::terms::{Armed, Refusal};
 /// processes.
 pub const VERSION: u32 = 2;
 /// Oldest version that is understood.
-pub const VERSION_MIN: u32 = 1;
+pub const VERSION_MIN: u32 = 2;
 /// Environment variable with the number of the agent's descriptor.
 pub const FD_VARIABLE: &str = "HOWDAH_GUARD_FD";
 
@@ -240,7 +240,7 @@ pub struct ProcessInfo {
     pub pid: i32,
     /// The parent.
     pub ppid: i32,
-    /// The command line, for agents of version 1. Others read it themselves ([`crate::process_title`]).
+    /// The command line. The guard leaves it empty, and the agent reads it ([`crate::process_title`]).
     pub title: String,
 }
 

@@ -171,6 +171,7 @@ fn opens(world: &World, id: Id) -> Option<OpenReason> {
             incarnation: member.lease.incarnation,
             members_expected: usize::from(world.remaining.members),
             is_stopped_side: false,
+            has_old_guard: false,
             registered: true,
             ..AgentView::default()
         },

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use howdah_core::cluster::sync::choose::Mode;
-use howdah_core::level::V0_4_0;
+
 use howdah_core::{FEATURE_LEVEL, Settings};
 use howdah_model::explore::{Counts, Explored, explore};
 use howdah_model::{Budget, Clocks, KINDS};
@@ -16,10 +16,9 @@ use howdah_testkit::sim::explore::{Explorer, Scenario};
 const LIMIT: Duration = Duration::from_secs(1500);
 
 /// The scenarios, the longest first.
-const SCENARIOS: [(Scenario, Mode); 9] = [
+const SCENARIOS: [(Scenario, Mode); 8] = [
     (Scenario::MachineCrash, Mode::On),
     (Scenario::UpgradeFrom(FEATURE_LEVEL - 1), Mode::Quorum),
-    (Scenario::UpgradeFrom(V0_4_0), Mode::Quorum),
     (Scenario::Isolation, Mode::Quorum),
     (Scenario::FetchWal, Mode::Quorum),
     (Scenario::PostgresCrash, Mode::Quorum),

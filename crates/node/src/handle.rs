@@ -38,6 +38,8 @@ pub struct NodeHandle {
     pub tasks: Supervisor,
     /// Sends commands to the control loop.
     pub commands: LocalCommands,
+    /// See `GuardClient::is_too_old`.
+    pub has_old_guard: bool,
     pub(crate) recorded: crate::recorded::Recorded,
 }
 
@@ -74,7 +76,13 @@ pub enum Proposer {
 }
 
 impl NodeHandle {
-    pub fn new(config: Config, access: Access, log: Node, commands: LocalCommands) -> Self {
+    pub fn new(
+        config: Config,
+        access: Access,
+        log: Node,
+        commands: LocalCommands,
+        has_old_guard: bool,
+    ) -> Self {
         let problems = Arc::new(Problems::default());
         Self {
             me: config.name.clone(),
@@ -91,6 +99,7 @@ impl NodeHandle {
             observations: Observations::default(),
             problems,
             commands,
+            has_old_guard,
             recorded: crate::recorded::Recorded::default(),
         }
     }

@@ -8,7 +8,7 @@ use howdah_core::cluster::history::event::EventDetail;
 use howdah_core::cluster::history::incident::Incident;
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
-use howdah_core::{ClusterState, Command, Problem, WallTime, level};
+use howdah_core::{ClusterState, Command, Problem, WallTime};
 use tokio::time::{sleep, timeout};
 
 use crate::clock;
@@ -43,11 +43,11 @@ impl NodeHandle {
         }
     }
 
-    /// Proposes the command as soon as a majority is reachable, unless members of an older version could not apply it.
+    /// Proposes the command as soon as a majority is reachable, unless members of an older version could not decode it.
     pub fn record(self: &Arc<Self>, command: impl Into<Command>) {
         let node = self.clone();
         let command = command.into();
-        if command.required_level() > self.state().feature_level {
+        if command.clone().for_level(self.state().feature_level).is_err() {
             return;
         }
         tokio::spawn(timeout(WAIT_LIMIT, async move {
@@ -85,7 +85,7 @@ pub(crate) async fn record_presence(node: Arc<NodeHandle>) {
         tokio::time::sleep_until(clock::next_tick(CHECK_INTERVAL)).await;
         let state = node.state();
         let leads = state.held().is_some_and(|record| record.holder == node.me);
-        if !leads || state.feature_level < level::V0_3_0 {
+        if !leads {
             continue;
         }
         let is_new = clock::boot().since(started) < node.timings().new_agent;

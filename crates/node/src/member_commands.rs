@@ -2,7 +2,6 @@
 
 use howdah_core::MemberName;
 use howdah_core::cluster::operation::{OperationError, ReloadError, Reloaded};
-use howdah_core::level::{V0_6_0, Versioned as _};
 use howdah_core::provision::{ObjectChange, Objects};
 
 use crate::handle::NodeHandle;
@@ -60,10 +59,6 @@ impl NodeHandle {
         objects: Objects,
         dry_run: bool,
     ) -> Result<Vec<ObjectChange>, OperationError> {
-        // An older leader would take a role's level from it, as it does each membership that the file omits.
-        if objects.level() >= V0_6_0 && self.state().feature_level < V0_6_0 {
-            return Err(OperationError::MembersTooOld);
-        }
         let member = self.state().held().ok_or(OperationError::NoLeader)?.holder.clone();
         let result = match member == self.me {
             true => {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use howdah_consensus::ProposeError;
 use howdah_core::Problem;
+use howdah_core::level::PREVIOUS_LEVEL;
 use howdah_core::status::{Detector, ProblemStore};
 use howdah_core::text::{Diagnostic, plain};
 use parking_lot::Mutex;
@@ -71,6 +72,8 @@ impl Problems {
         let mut refused = self.refused.lock();
         let cause = match error {
             Some(ProposeError::Refused(why)) => Some(why.clone()),
+            // `Detector::Version` reports this.
+            Some(ProposeError::MembersTooOld(why)) if why.required == PREVIOUS_LEVEL => return,
             Some(ProposeError::MembersTooOld(why)) => Some(why.to_string()),
             None if *refused == Some(name) => None,
             None | Some(ProposeError::Unknown(_) | ProposeError::NotReady(_)) => return,

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 
 use howdah_core::cluster::command::RecordNotification;
-use howdah_core::level::V0_4_0;
 use howdah_node::{NodeHandle, Proposer};
 use parking_lot::Mutex;
 
@@ -47,12 +46,10 @@ impl Delivered {
         let mut recorded = Vec::new();
         for record in self.all() {
             // Without a majority, the state can be out of date.
-            let state = node.state();
+
             let has_quorum = node.log.status().quorum;
-            let is_recorded = match state.feature_level >= V0_4_0 {
-                true => has_quorum && node.apply(record.clone(), Proposer::Member).await.is_ok(),
-                false => record.problem.is_none(),
-            };
+            let is_recorded =
+                has_quorum && node.apply(record.clone(), Proposer::Member).await.is_ok();
             recorded.extend(is_recorded.then_some(record));
         }
         if !recorded.is_empty() {

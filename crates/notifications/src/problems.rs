@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use howdah_core::cluster::command::RecordNotification;
 use howdah_core::cluster::history::journal::{NotifiedProblem, Severity};
-use howdah_core::level::V0_4_0;
 use howdah_core::message::{Announce, ProblemCode};
 use howdah_core::report::{ClusterReport, Level, ProblemReport};
 use howdah_core::status::ClusterView;
@@ -49,14 +48,9 @@ pub(super) struct Problems {
     failed: BTreeMap<String, BootInstant>,
 }
 
-/// Whether this member reports a problem of `member`, or of the cluster.
-fn is_reporter(view: &ClusterView<'_>, member: Option<&MemberName>) -> bool {
+/// Whether this member reports the problems of the cluster and of all members.
+fn is_reporter(view: &ClusterView<'_>) -> bool {
     let mut names = view.state.all_members().map(|(name, _)| name);
-    // Older members report their own problems, and the first reachable one reports the others.
-    if view.state.feature_level < V0_4_0 {
-        let is_reachable = |name: &&MemberName| view.recent_status(name).is_some();
-        return member.filter(is_reachable).or_else(|| names.find(is_reachable)) == Some(view.me);
-    }
     let notifies = |name: &&MemberName| {
         view.recent_status(name).is_some_and(|status| status.facts.notifies && status.has_quorum)
     };
@@ -125,10 +119,10 @@ impl Problems {
 
     /// The open problems for which this member is responsible.
     pub fn open_problems(&self, view: &ClusterView<'_>) -> Vec<Notification> {
-        let is_own = |(_, problem): &(String, NotifiedProblem)| {
-            self.cut_off.is_none() && is_reporter(view, problem.member.as_ref())
-        };
-        let open = self.open(view).into_iter().filter(is_own);
+        if self.cut_off.is_some() || !is_reporter(view) {
+            return Vec::new();
+        }
+        let open = self.open(view).into_iter();
         open.map(|(key, problem)| Notification::Problem { key, problem, earlier: None }).collect()
     }
 
@@ -280,7 +274,7 @@ impl Problems {
             let is_due = earlier.is_none_or(|severity| problem.severity < severity)
                 && Level::from(problem.severity) >= self.lowest
                 && lasted >= policy::patience(problem, view, now)
-                && is_reporter(view, problem.member.as_ref());
+                && is_reporter(view);
             is_due.then(|| Notification::Problem {
                 key: key.clone(),
                 problem: notified(problem, key, report, now),
@@ -303,11 +297,9 @@ impl Problems {
             let code = ProblemCode::from(problem.code.as_str());
             let member = problem.member.as_ref();
             let code = if is_absence(key) { ProblemCode::Unreachable } else { code };
-            // Before feature level 4, only the member that has sent a problem knows of it.
-            let is_own = view.state.feature_level < V0_4_0 || is_reporter(view, member);
             if present.contains_key(key) || policy::is_unknown(&code, member, report) {
                 known.last_seen = view.now;
-            } else if is_own
+            } else if is_reporter(view)
                 && view.now.since(known.last_seen) >= policy::hold(&code, known.returns)
             {
                 found.push(Notification::Resolved {

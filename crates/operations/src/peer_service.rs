@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use howdah_core::{MemberName, Timeline, WallTime, level};
+use howdah_core::{MemberName, Timeline, WallTime};
 use howdah_node::{LocalCommand, clock};
 use howdah_postgres::actions::fetch_wal::{self, Piece};
 use howdah_rpc::access::Caller;
@@ -83,9 +83,9 @@ impl Peer for PeerService {
         tokio::spawn(async move {
             loop {
                 node.statuses.wait_while_silent().await;
-                let with_texts = node.state().feature_level < level::V0_2_0;
+
                 let sent = Instant::now();
-                let status = messages.encode(&own.borrow_and_update(), with_texts, sent.into_std());
+                let status = messages.encode(&own.borrow_and_update(), sent.into_std());
                 let status = peer::Status { sent_at_ms: clock::wall().0, ..status };
                 if sender.send(Ok(status)).await.is_err() {
                     return;

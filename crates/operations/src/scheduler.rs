@@ -12,7 +12,7 @@ use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::uncopied_slots;
 use howdah_core::report::FailbackWatch;
 use howdah_core::status::{ClusterView, Detector, Failback, FailbackStage, ProblemStore as _};
-use howdah_core::{MemberName, Problem, level};
+use howdah_core::{MemberName, Problem};
 use howdah_node::{NodeHandle, Proposer, clock};
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::{AuthMethod, Caller};
@@ -178,7 +178,6 @@ struct Skipped {
 }
 
 impl Perform for Skipped {
-    const LEVEL: u32 = level::V0_2_0;
     type Done = Success;
     type Error = OperationError;
 

@@ -92,11 +92,6 @@ fn measure_suspended() -> (u64, u64) {
     best
 }
 
-/// CLOCK_BOOTTIME, for messages of version 1 of the guard's protocol.
-pub fn boottime_now() -> BootInstant {
-    BootInstant(nanos(ClockId::CLOCK_BOOTTIME))
-}
-
 fn nanos(clock: ClockId) -> u64 {
     let time = clock_gettime(clock).expect("Linux has had this clock since 2.6.39");
     let seconds = u64::try_from(time.tv_sec()).unwrap_or(0);

@@ -39,8 +39,7 @@ impl StatusSender {
         }
     }
 
-    /// `with_texts` adds what members of version 0.1.0 can read.
-    pub fn encode(&mut self, status: &Arc<MemberStatus>, with_texts: bool, now: Instant) -> Status {
+    pub fn encode(&mut self, status: &Arc<MemberStatus>, now: Instant) -> Status {
         if self.accepts_parts && self.known.as_ref().is_some_and(|known| Arc::ptr_eq(known, status))
         {
             return Status { is_unchanged: true, ..Status::default() };
@@ -54,7 +53,7 @@ impl StatusSender {
         }
         self.known = (!lacks_lists).then(|| status.clone());
         let receiver = Some(&self.receiver).filter(|_| self.accepts_parts);
-        encode_status(status, with_texts, Part { receiver, lacks_lists })
+        encode_status(status, Part { receiver, lacks_lists })
     }
 }
 
@@ -108,7 +107,7 @@ mod tests {
         let request = WatchRequest { every_ms: 1000, accepts_parts, ..WatchRequest::default() };
         let (mut sender, began, mut last) = (StatusSender::new(&request), Instant::now(), None);
         let receive = |(status, second)| {
-            let message = sender.encode(status, false, began + Duration::from_secs(second));
+            let message = sender.encode(status, began + Duration::from_secs(second));
             assert!(accepts_parts || !message.is_unchanged);
             last = decode(message, last.take());
             let got = last.as_ref().unwrap();

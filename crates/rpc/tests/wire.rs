@@ -136,19 +136,9 @@ const IDENTIFIERS: [&str; 18] = [
     "value",
 ];
 
-/// Texts that exist only for compatibility with version 0.1.0, except `ReloadResponse.reason` and
-/// the fields `error`, which say why a member could not do what it was asked.
-const TEXTS: [&str; 9] = [
-    "TaskResponse.error",
-    "CheckUpgradeResponse.error",
-    "Status.reason",
-    "Status.troubles",
-    "Status.writes_wait",
-    "ReinitResponse.reason",
-    "RestartResponse.reason",
-    "ReloadResponse.reason",
-    "JoinResponse.reason",
-];
+/// Texts that say why a member could not do what it was asked.
+const TEXTS: [&str; 3] =
+    ["TaskResponse.error", "CheckUpgradeResponse.error", "ReloadResponse.reason"];
 
 /// Apart from `TEXTS`, members exchange typed facts, and each member makes the texts that it shows. The wording of a
 /// text can therefore be corrected without changing what members exchange.

@@ -86,11 +86,9 @@ impl Page {
         match name {
             "" => match self.overview(epoch).await {
                 Some(overview) => html(200, ui::page(&overview, &self.visitor())),
-                None => error(
-                    503,
-                    "No member answers",
-                    "The proxy cannot reach a member of version 0.3.0 or later; see its log.",
-                ),
+                None => {
+                    error(503, "No member answers", "The proxy cannot reach a member; see its log.")
+                }
             },
             "live" => {
                 let page = self.clone();

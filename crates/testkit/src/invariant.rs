@@ -2,8 +2,8 @@
 //!
 //! The golden scripts, the simulation, the model checker and the property tests check them after each command.
 
+use howdah_core::cluster::earlier::Earlier;
 use howdah_core::cluster::history::event::CancelReason;
-use howdah_core::cluster::history::format1::TYPED_FACTS;
 use howdah_core::{ClusterState, EventDetail, LeaseState, Timeline};
 use serde_json::Value;
 
@@ -47,18 +47,19 @@ pub fn violations(before: &ClusterState, after: &ClusterState) -> Vec<String> {
     if revoked != after.election.is_some() {
         found.push("an election must be open exactly while the lease is revoked".into());
     }
-    if after.feature_level >= TYPED_FACTS {
-        let mut texts = sentences(before, after);
-        // Each release since 0.2.0 stores exactly these words for a backup that a restore ends.
-        texts.retain(|text| text != "a restore has begun");
-        found.extend(texts.iter().map(|text| format!("the state contains a sentence: {text:?}")));
+    if after.feature_level <= Earlier::EventsAreSentences.last_level() {
+        return found;
     }
+    let mut texts = sentences(before, after);
+    // Each release stores exactly these words for a backup that a restore ends.
+    texts.retain(|text| text != "a restore has begun");
+    found.extend(texts.iter().map(|text| format!("the state contains a sentence: {text:?}")));
     found
 }
 
 /// Finds sentences in what the last command added to the state. The state must contain typed facts instead: if a
 /// release corrected a sentence, members with this release and with older ones would store different states. Texts
-/// that a client, an operator or the proposer chose are allowed, and so are those that version 0.1.0 recorded.
+/// that a client, an operator or the proposer chose are allowed.
 fn sentences(before: &ClusterState, after: &ClusterState) -> Vec<String> {
     let mut added = Vec::new();
     let last_event = before.events.back().map_or(0, |event| event.index);
@@ -110,7 +111,8 @@ mod tests {
 
     #[test]
     fn a_sentence_in_the_state_is_detected() {
-        let before = ClusterState { feature_level: TYPED_FACTS, ..ClusterState::default() };
+        let before =
+            ClusterState { feature_level: howdah_core::FEATURE_LEVEL, ..ClusterState::default() };
         let mut after = before.clone();
         let text = Format1Text("n1 changed its mind".into());
         after.events.push_back(Event {

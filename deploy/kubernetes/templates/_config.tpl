@@ -143,7 +143,7 @@ s3_credentials:
 {{- toJson $config }}
 {{- end }}
 
-{{/* Both parts and the settings, for the Job that checks them, and for the pods of version 0.3.0 until they are replaced. */}}
+{{/* Both parts and the settings, for the Job that checks them. */}}
 {{- define "howdah.howdah.yml" -}}
 {{- $config := merge (include "howdah.podConfig" . | fromJson) (include "howdah.members.yml" . | fromJson) }}
 {{- $_ := set $config.bootstrap "dcs" (include "howdah.settings" . | fromJson) }}

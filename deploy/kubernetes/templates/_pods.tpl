@@ -61,9 +61,6 @@ or zones are available. A strict rule ignores the pods that share their place wi
 {{- define "howdah.spread" -}}
 {{- $name := include "howdah.name" . }}
 {{- $needsNodes := (dig "data" "release.json" "{}" (lookup "v1" "ConfigMap" .Release.Namespace $name) | fromJson).requires_nodes }}
-{{- range dig "spec" "template" "spec" "topologySpreadConstraints" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
-  {{- if and (hasSuffix "hostname" .topologyKey) .minDomains }}{{ $needsNodes = true }}{{ end }}
-{{- end }}
 {{- $spread := .Values.spread }}
 {{- if kindIs "bool" $spread.requireNodes }}{{ $needsNodes = $spread.requireNodes }}{{ end }}
 {{- /* Without access to the API, no member can set that label. */}}

@@ -14,12 +14,8 @@ annotations:
 {{- end }}
 
 {{- define "howdah.jobScript" -}}
-{{- $needs := eq .Values.primaryUpdateStrategy "standbysFirst" | ternary "standbysFirst" "" }}
-{{- range (include "howdah.release.json" . | fromJson).volumes }}
-  {{- if ne .size .initial_size }}{{ $needs = "a larger volume" }}{{ end }}
-{{- end -}}
-case $(howdah --version) in *" 0."[{{ empty $needs | ternary "1-3" "1-5" }}].*)
-  echo "{{ $needs | default "this chart" }} needs an image with Howdah {{ empty $needs | ternary "0.4.0" "0.6.0" }} or later; set the value image" >&2; exit 1
+case $(howdah --version) in *" 0."[1-5].*)
+  echo "this chart needs an image with Howdah 0.6.0 or later; set the value image" >&2; exit 1
 esac
 [ "$0" != prepare ] || [ ! -e /values/new/pooler.sh ] || bash /values/new/pooler.sh check /values/new/pooler-rw.ini || exit
 exec howdah chart "$0" /values/new /values/installed

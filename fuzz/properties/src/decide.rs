@@ -113,6 +113,7 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
             has_moved: draw.byte() == u8::MAX,
             members_expected: usize::from(draw.byte() % 8),
             is_stopped_side: false,
+            has_old_guard: false,
         },
         lease: LeaseView {
             record_seen: instant(draw),

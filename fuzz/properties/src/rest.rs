@@ -149,7 +149,8 @@ fn create_member() -> (Runtime, Router, Router) {
     runtime.block_on(async { tokio::time::pause() });
     // Without a receiver, each local command fails immediately.
     let (commands, _) = LocalCommands::channel();
-    let node = Arc::new(NodeHandle::new(configuration(), Default::default(), node, commands));
+    let node =
+        Arc::new(NodeHandle::new(configuration(), Default::default(), node, commands, false));
     let config = Arc::new(RestConfig {
         patroni_version: None,
         listen: "127.0.0.1:8008".parse().expect("an address"),

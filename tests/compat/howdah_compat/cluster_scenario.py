@@ -135,7 +135,7 @@ def observe_connections(observer: Observer, cluster: DemoCluster) -> None:
         dsn = program.run("dsn", "--format", output, *user).out
         start = re.match(r"[A-Za-z:]+[=/]", dsn)
         observer.values[f"dsn --format {output} begins with"] = start[0] if start else dsn[:20]
-    observer.exit_code("dsn --door", "dsn", "--door", "5000")
+
     password = {"PGPASSFILE": str(cluster.directory / "demo/pgpass")}
     for role in ("primary", "replica", "any"):
         done = program.run("psql", "-r", role, *user, "--", "-AtXc", IS_STANDBY, env=password)

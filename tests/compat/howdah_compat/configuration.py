@@ -121,7 +121,7 @@ class ConfigurationProbe:
     def __init__(self, program: Program, directory: Path) -> None:
         self.program = program
         self.directory = directory
-        # The contracts have most keys in common, so files and results are reused.
+        # Many keys need the same file, so files and results are reused.
         self.files: dict[str, Path] = {}
         self.run = cache(self._run)
         pki = directory / "pki"

@@ -107,30 +107,13 @@ class Contract(Observations):
     configuration: dict[str, ConfigurationKey]
     environment: dict[str, str]
     rest_paths: list[str]
-    # The results of the scenario "operations". Version 0.1.0 has none.
-    operations: NotRequired[Observations]
-    # The Helm chart, since version 0.3.0.
-    chart: NotRequired[Chart]
-
-
-# An exception in README.md: errors of 0.3.0 and earlier that are warnings since 0.4.0.
-NOW_WARNINGS = (
-    "doctor [key not exported]: error 1 about the leader",
-    "doctor [restored]: error 1 about the leader",
-    "doctor [no majority]: error 1 about the first standby",
-)
+    # The results of the scenario "operations".
+    operations: Observations
+    chart: Chart
 
 
 def read_contract(path: Path) -> Contract:
     contract = cast(Contract, json.loads(path.read_text()))
     if contract["format"] != FORMAT:
         raise ValueError(f"{path}: unsupported format {contract['format']}, expected {FORMAT}")
-    if contract["recorded"]["version"] in ("0.2.0", "0.3.0"):
-        values = contract["operations"]["values"]
-        for name in NOW_WARNINGS:
-            if name in values:
-                values[name.replace(": error ", ": warning ")] = values.pop(name)
-    if contract["recorded"]["version"] == "0.4.0":
-        # An exception in README.md: the default of 0.3.0 and 0.5.0 stays.
-        contract["chart"]["defaults"]["spread"]["onePerNode"] = False
     return contract

@@ -25,13 +25,17 @@ EXPLAIN = "/howdah.control.v1.Control/Explain"
 EPOCH_999 = b"\x08\xe7\x07"
 
 
-def read_grpc_api(endpoint: str, keys: Path) -> GrpcApi:
+def open_channel(endpoint: str, keys: Path) -> grpc.Channel:
     credentials = grpc.ssl_channel_credentials(
         (keys / "ca.crt").read_bytes(),
         (keys / "tls.key").read_bytes(),
         (keys / "tls.crt").read_bytes(),
     )
-    with grpc.secure_channel(endpoint, credentials) as channel:
+    return grpc.secure_channel(endpoint, credentials)
+
+
+def read_grpc_api(endpoint: str, keys: Path) -> GrpcApi:
+    with open_channel(endpoint, keys) as channel:
         services, files = read_descriptors(channel)
         api: GrpcApi = {
             "services": services,

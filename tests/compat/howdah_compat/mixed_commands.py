@@ -9,9 +9,7 @@ from howdah_compat.report import Report
 from howdah_compat.stored_operations import FAR_FUTURE
 
 
-def check_commands(
-    members: Members, clients: dict[str, Path], has_operations: bool, stage: str, report: Report
-) -> None:
+def check_commands(members: Members, clients: dict[str, Path], stage: str, report: Report) -> None:
     """Sends the commands through each member in `clients`, with the binary that it assigns."""
     usual = members.program
     for name, binary in clients.items():
@@ -23,13 +21,10 @@ def check_commands(
             ["token", "revoke", token],
             ["pause"],
             ["resume"],
+            ["edit-config", "-p", f"application_name={token}", "--yes"],
+            ["restart", name, "--scheduled", FAR_FUTURE, "--yes"],
+            ["flush", "restart", name],
         ]
-        if has_operations:
-            commands += [
-                ["edit-config", "-p", f"application_name={token}", "--yes"],
-                ["restart", name, "--scheduled", FAR_FUTURE, "--yes"],
-                ["flush", "restart", name],
-            ]
         before = members.insist("audit")
         for command in commands:
             members.insist(*command)

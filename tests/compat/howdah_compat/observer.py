@@ -6,7 +6,7 @@ import re
 import select
 import subprocess
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -26,10 +26,10 @@ STABLE_TIME = 3
 class Observer:
     """The names of the results are keys of contract.json: a new name requires a new recording."""
 
-    def __init__(self, program: Program, log: Log, contracts: Sequence[Observations] = ()) -> None:
-        """Without contracts, the observer records a new one."""
+    def __init__(self, program: Program, log: Log, contract: Observations | None = None) -> None:
+        """Without a contract, the observer records a new one."""
         self.program = program
-        self.contracts = contracts
+        self.contract = contract
         self.log = log
         self.structure = StructureRecorder()
         self.exit_codes: dict[str, int] = {}
@@ -60,8 +60,8 @@ class Observer:
             nonlocal last, since
             previous, last = last, Observer(self.program, lambda _: None)
             observe(last)
-            if self.contracts:
-                return all(agrees(one, last.result(), tag) for one in self.contracts)
+            if self.contract:
+                return agrees(self.contract, last.result(), tag)
             if last.result() != previous.result():
                 since = time.monotonic()
             return time.monotonic() - since >= STABLE_TIME

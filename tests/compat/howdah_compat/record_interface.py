@@ -31,7 +31,6 @@ from howdah_compat.report import Log
 # Command lines that are accepted although the help does not list them: the syntax of patronictl,
 # and aliases of values.
 OTHER_COMMAND_LINES = [
-    "dsn --door 5000",
     "pause --wait",
     "resume --wait",
     "reinit n2 --wait --from-leader",

@@ -1,6 +1,7 @@
 """Compares what the charts of two versions render from the same values, without a cluster."""
 
 import json
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -31,8 +32,6 @@ FIXED = {
     ),
     "Service": ("type", "clusterIP"),
 }
-# An exception in README.md: the chart of 0.4.0 has this rule by default, unlike that of 0.5.0.
-GONE_DEMANDS = {"45ae98b6": frozenset({"3 domains of kubernetes.io/hostname"})}
 
 
 def render(checkout: Path, *options: str) -> Objects:
@@ -45,7 +44,13 @@ def render(checkout: Path, *options: str) -> Objects:
     if done.returncode != 0:
         raise ClusterError(f"{' '.join(command)}: {done.stderr}")
     objects = filter(None, yaml.safe_load_all(done.stdout))
-    return {f"{one['kind']} {one['metadata']['name']}": one for one in objects}
+    return {identity(one): one for one in objects}
+
+
+def identity(rendered: Any) -> str:
+    """The name of the Job for an update ends with a hash of the values and the chart's version."""
+    name = re.sub(r"-update-[0-9a-f]{6}$", "-update", rendered["metadata"]["name"])
+    return f"{rendered['kind']} {name}"
 
 
 def check_rendering(commit: str, report: Report) -> None:
@@ -61,15 +66,10 @@ def check_rendering(commit: str, report: Report) -> None:
         for case, options in cases.items():
             subject = f"chart of {commit} with {case}"
             released, current = render(old, *options), render(REPOSITORY, *options)
-            compare_objects(
-                released, current, subject, report, GONE_DEMANDS.get(commit, frozenset())
-            )
+            compare_objects(released, current, subject, report)
 
 
-def compare_objects(
-    old: Objects, new: Objects, case: str, report: Report, excused: frozenset[str] = frozenset()
-) -> None:
-    """`excused` has the demands on the nodes that may be gone."""
+def compare_objects(old: Objects, new: Objects, case: str, report: Report) -> None:
     for name, released in old.items():
         subject, kind = f"{case}, {name}", released["kind"]
         report.check(name in new, subject, "no longer exists")
@@ -83,7 +83,7 @@ def compare_objects(
             report.check(not missing, subject, f"lacks the ports {sorted(missing)}")
         else:
             before, after = (set(demands(one["template"]["spec"])) for one in (was, now))
-            added, gone = after - before, before - after - excused
+            added, gone = after - before, before - after
             report.check(not added, subject, f"has new demands on the nodes: {sorted(added)}")
             report.check(not gone, subject, f"has lost demands on the nodes: {sorted(gone)}")
 

@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
+from howdah_compat.checksums import check_states
 from howdah_compat.feature_level import stored_levels
 from howdah_compat.fixtures import (
     DATA_PARTS,
@@ -34,46 +35,41 @@ def check_rolling_upgrade(
 ) -> None:
     expected = read_expected(version.directory, FIXTURE)
     postgres_bin = find_postgres(postgres_major(expected))
-    contract = version.contract()
-    has_operations = "operations" in contract
     log("start with the old binary")
     with (
         restored_members(version.directory / "fixtures" / FIXTURE, *LOG_PARTS, *DATA_PARTS) as root,
         Members(root, old_binary, postgres_bin) as members,
     ):
-        has_agent_restart = "--agents" in contract["commands"]["restart"]["options"]
-        start(members, with_backups=has_operations)
+        start(members)
         old_level = max(stored_levels(root).values())
         writer = Writer()
         try:
             first = select_first(members, members.wait_until_healthy())
             second, last = (name for name in NAMES if name != first)
             log(f"upgrade {first}, a standby")
-            if has_agent_restart:
-                upgrade_agent(members, first, binary, report)
-            else:
-                upgrade(members, first, binary)
+            upgrade_agent(members, first, binary, report)
             roots = (expected["root"], root)
             compare_state(expected["seen"], read_state(members), roots, "one new member", report)
             # Each program talks to a member of the other version.
             clients = {first: old_binary, last: binary}
-            check_commands(members, clients, has_operations, "old leader", report)
+            check_commands(members, clients, "old leader", report)
+            check_states(members, (last, first), "old leader", report)
 
             log(f"make {first} the leader and the Raft leader")
-            if "bootstrap.dcs.failover_after" in contract["configuration"]:
-                # With early elections, the leader would pass the role of the Raft leader on.
-                members.insist("edit-config", "-s", "failover_after=off", "--yes")
+            # With early elections, the leader would pass the role of the Raft leader on.
+            members.insist("edit-config", "-s", "failover_after=off", "--yes")
             move_leaders(members, first)
-            check_commands(members, clients, has_operations, "new leader", report)
-            if has_operations:
-                log("backup by an old standby, and verification by the new leader")
-                members.insist("backup", "run", "--member", last)
-                members.insist("backup", "verify", "--member", first)
+            check_commands(members, clients, "new leader", report)
+            log("backup by an old standby, and verification by the new leader")
+            members.insist("backup", "run", "--member", last)
+            members.insist("backup", "verify", "--member", first)
             check_members(members, report)
+            check_states(members, (last, first), "new leader", report)
 
             log(f"upgrade {second}, and restart {last} with the old binary")
             upgrade(members, second, binary)
             upgrade(members, last, old_binary)
+            check_states(members, (last, second), "one old member", report)
             levels = stored_levels(root)
             problem = f"was {old_level}, is {levels} while a member is old"
             report.check(max(levels.values()) == old_level, "feature level", problem)
@@ -84,28 +80,24 @@ def check_rolling_upgrade(
             writer.stop()
         check_rows(writer, report, log)
         check_histories(members, report)
-        if "members" in expected["seen"]:
-            compare_membership(expected["seen"], read_membership(members), "new members", report)
-        if Program(binary).run("--version").out.split()[-1] != contract["recorded"]["version"]:
-            check_new_level(members, old_level, last, report)
+        compare_membership(expected["seen"], read_membership(members), "new members", report)
+        check_new_level(members, old_level, last, report)
 
 
-def start(members: Members, with_backups: bool) -> None:
-    """Starts the old version, and ends the maintenance mode of the fixture."""
-    if with_backups:
-        create_store(members.root / "store")
-        for name in NAMES:
-            path = members.root / name / STORED_CONFIGURATION
-            path.write_text(path.read_text() + backup_section(members.root / "store"))
-        write_configuration(members.root)
+def start(members: Members) -> None:
+    """Starts the old version with backups, and ends the maintenance mode of the fixture."""
+    create_store(members.root / "store")
+    for name in NAMES:
+        path = members.root / name / STORED_CONFIGURATION
+        path.write_text(path.read_text() + backup_section(members.root / "store"))
+    write_configuration(members.root)
     for name in NAMES:
         members.start(name, binary=install(members, name, members.binary))
     members.wait_for_quorum()
     members.insist("resume")
     members.wait_until_healthy()
-    if with_backups:
-        wait_for_backup(members)
-        members.insist("backup", "key")
+    wait_for_backup(members)
+    members.insist("backup", "key")
 
 
 def select_first(members: Members, leader: str) -> str:
@@ -171,7 +163,7 @@ def move_leaders(members: Members, name: str) -> None:
 
 
 def check_members(members: Members, report: Report) -> None:
-    """Checks that all members are running, and that they agree on the state."""
+    """Checks that all members are running, and that `howdah doctor` finds no error."""
 
     def errors() -> list[str]:
         findings = json.loads(members.program.run("doctor", "-o", "json").out)["findings"]

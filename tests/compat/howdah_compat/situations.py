@@ -9,7 +9,7 @@ from howdah_compat.members import ADDRESSES, Members
 from howdah_compat.observer import Observer
 from howdah_compat.rest_api import parse_metrics, send
 
-# The contracts contain the ttl that the scenario has set: 4 s, and briefly 5 s. Such a lease can
+# The contract contains the ttl that the scenario has set: 4 s, and briefly 5 s. Such a lease can
 # expire on a busy machine. The scenario adds these seconds, and subtracts them from the results.
 TTL_MARGIN = 8
 STATUS_FIELDS = (

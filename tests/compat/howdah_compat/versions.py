@@ -4,6 +4,7 @@ import hashlib
 from dataclasses import dataclass
 from pathlib import Path
 
+from howdah_compat.breaks import without_breaks
 from howdah_compat.contract import Contract, read_contract
 from howdah_compat.report import Report
 
@@ -22,7 +23,8 @@ class RecordedVersion:
         return self.directory.name
 
     def contract(self) -> Contract:
-        return read_contract(self.directory / "contract.json")
+        """Only the previous release has one."""
+        return without_breaks(read_contract(self.directory / "contract.json"))
 
     def checksums(self) -> dict[str, str]:
         """Returns the SHA-256 checksums of all files except the list itself, by relative path."""
@@ -55,3 +57,7 @@ class RecordedVersion:
 def recorded_versions() -> list[RecordedVersion]:
     """Returns the released versions, the oldest first."""
     return [RecordedVersion(ROOT / name) for name in RELEASES.read_text().split()]
+
+
+def previous_version() -> RecordedVersion:
+    return recorded_versions()[-1]

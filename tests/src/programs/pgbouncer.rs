@@ -68,7 +68,7 @@ impl Pgbouncer {
         let users = dir.join("userlist.txt");
         fs::write(&users, format!("\"tester\" \"{PASSWORD}\"\n\"pgbouncer\" \"{PASSWORD}\"\n"))?;
         let printed = Command::new(&cluster.test_env.howdah)
-            .args(["pgbouncer", "config", "--door"])
+            .args(["pgbouncer", "config", "--proxy"])
             .arg(address)
             .args(["--listen", &format!("127.0.0.1:{port}"), "--socket-dir"])
             .arg(dir)

@@ -123,6 +123,7 @@ impl ControlLoop {
             timings: context.node.timings(),
             members_expected: context.node.log.members_expected(),
             is_stopped_side: matches!(context.node.log.apart(), Some(Apart::Stopped(_))),
+            has_old_guard: context.node.has_old_guard,
         };
         let mut applied = context.node.log.applied();
         // The first iteration processes the state that is already known.

@@ -14,7 +14,7 @@ use howdah_core::status::{
     cascade_problem,
 };
 use howdah_core::text::plain;
-use howdah_core::{ClusterState, Position, WallTime, level};
+use howdah_core::{ClusterState, Position, WallTime};
 use howdah_node::{OwnLease, clock};
 use howdah_pgdata::session::Replication;
 use howdah_postgres::check_results::statistics::Statistics;
@@ -183,13 +183,8 @@ impl ControlLoop {
             self.outages.observe(&ClusterView { own: status, ..*view }, &evidence, clock::wall())
         });
         status.outage = self.outages.open().cloned();
-        match ended {
-            // The log cannot contain outages yet, so each member counts those that it sees.
-            Some(outage) if node.state().feature_level < level::V0_3_0 && outage.from.is_some() => {
-                self.context.metrics.outages.observe(Duration::from_millis(outage.duration_ms));
-            }
-            Some(outage) if outage.to.leader == node.me => node.record(outage),
-            _ => {}
+        if let Some(outage) = ended.filter(|outage| outage.to.leader == node.me) {
+            node.record(outage);
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use howdah_core::cluster::command::{SetSecrets, UpsertMember, UpsertWitness};
 use howdah_core::cluster::sites::SITE;
 use howdah_core::cluster::tags::{NODE, ZONE};
+use howdah_core::level::PREVIOUS_LEVEL;
 use howdah_core::status::Detector;
 use howdah_core::{
     ClusterId, ClusterState, Command, MemberName, MemberRecord, Problem, Rejection, Tags,
@@ -27,6 +28,7 @@ pub async fn run(node: Arc<NodeHandle>, postgres: Option<Arc<LocalPostgres>>) {
     let mut new_findings = findings.subscribe();
     loop {
         let state = applied.borrow_and_update().state.clone();
+        node.problems.set(Detector::Version, node.hindrance());
         let result = match next_command(&node, postgres.as_deref(), &state) {
             Some(command) => {
                 node.propose(command, Proposer::Member, node.timings().registration).await.map(drop)
@@ -67,9 +69,9 @@ fn next_command(
     let mut member = member_record(node, raft.node_id);
     add_zone(&mut member.tags, node, state);
     let Some(postgres) = postgres else {
-        // The cluster has a feature level once a member with PostgreSQL has joined.
-        let is_due =
-            state.feature_level > 0 && state.membership.witnesses.get(&name) != Some(&member);
+        // The cluster has a feature level once a member with PostgreSQL has joined. One that is too old may not know witnesses.
+        let may_register = state.is_witness(&name) || state.feature_level >= PREVIOUS_LEVEL;
+        let is_due = may_register && state.membership.witnesses.get(&name) != Some(&member);
         return is_due.then(|| UpsertWitness { name, member, at }.into());
     };
     let known = state.members.get(&name);

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use howdah_core::{Settings, level};
 use howdah_postgres::error::RequestError;
 
 use crate::context::Context;
@@ -27,41 +26,28 @@ pub async fn run(context: Arc<Context>) {
     }
     context.postgres.context.probe_soon();
     let mut applied = context.node.log.applied();
-    let mut old = context.node.state().settings.clone();
+
     loop {
         let in_force = context.settings_version.load(Ordering::Relaxed);
         let changed =
             applied.wait_for(|applied| applied.state.settings_history.version() > in_force).await;
         let Ok(state) = changed.map(|applied| applied.state.clone()) else { return };
-        if let Err(why) = apply(&context, &old, &state.settings).await {
+        if let Err(why) = reconfigure(&context).await {
             tracing::debug!(%why, "cannot put the cluster-wide settings in force yet");
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         }
+        // Runs the callback for reloads.
+        context.node.current_config.send_modify(|_| ());
         let version = state.settings_history.version();
         tracing::info!(version, "the cluster-wide settings are in force");
         context.settings_version.store(version, Ordering::Relaxed);
         // The probe publishes the version.
         context.postgres.context.probe_soon();
-        old = state.settings.clone();
     }
 }
 
 async fn reconfigure(context: &Context) -> Result<(), RequestError> {
     let _one_at_a_time = context.reloading.lock().await;
     context.postgres.reconfigure(context.node.configured()).await.map(drop)
-}
-
-async fn apply(context: &Context, old: &Settings, new: &Settings) -> Result<(), RequestError> {
-    reconfigure(context).await?;
-    // Runs the callback for reloads.
-    context.node.current_config.send_modify(|_| ());
-    // While members of version 0.2.0 remain, the log does not record that a slot must be dropped.
-    let is_recorded = context.node.state().feature_level >= level::V0_3_0;
-    for name in old.slots.keys().filter(|name| !is_recorded && !new.slots.contains_key(*name)) {
-        if let Err(why) = context.postgres.slots.drop_slot(name).await {
-            tracing::warn!(slot = name, %why, "cannot drop a slot that is no longer permanent");
-        }
-    }
-    Ok(())
 }

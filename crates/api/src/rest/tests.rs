@@ -258,7 +258,7 @@ fn metrics_match_the_documentation() {
         .collect();
     let exported = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
     // The aliases of the proxy's metrics are not listed.
-    let exported: Vec<&str> = exported.filter(|name| !name.starts_with("howdah_door_")).collect();
+    let exported: Vec<&str> = exported.collect();
     for metric in &exported {
         assert!(documented.contains(metric), "docs/metrics.md does not contain {metric}");
         assert!(page.contains(&format!("# HELP {metric} ")), "{metric} has no help text");

@@ -27,11 +27,11 @@ pub struct Release {
     pub witness: Option<String>,
     /// A hash of the servers' pod template. Each member has that of its pod in the tag `revision`.
     pub revision: String,
-    /// The chart of version 0.3.0 has one revision for all pods.
+    /// The same for the template of the witness.
     pub witness_revision: Option<String>,
     /// Neither Kubernetes nor Howdah restarts a member.
     pub supervised: bool,
-    /// The members may read the StatefulSets, and delete pods. Charts before version 0.6.0 do not permit that.
+    /// The members may read the StatefulSets, and delete pods.
     pub may_replace_pods: bool,
     /// Kubernetes leaves the replacement of the pods to the members.
     pub standbys_first: bool,

@@ -6,7 +6,6 @@ use howdah_core::Epoch;
 use howdah_core::cluster::backup::catalog::{Backup, Flaw};
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{BackupCommand, BackupProblem};
-use howdah_core::level::{V0_5_0, V0_6_0};
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use tokio::time::{Instant, timeout};
@@ -67,9 +66,7 @@ impl Worker {
         let leads = self.node.with_view(own_epoch) == Some(epoch);
         let foreign =
             outline.history_files.last().copied().filter(|timeline| leads && is_foreign(timeline));
-        if let Some(timeline) = foreign.filter(|timeline| {
-            !state.is_foreign_in_archive(*timeline) && state.feature_level >= V0_5_0
-        }) {
+        if let Some(timeline) = foreign.filter(|timeline| !state.is_foreign_in_archive(*timeline)) {
             propose(&self.node, BackupCommand::AvoidTimeline { epoch, timeline }).await?;
         }
         self.report(Detector::ForeignTimeline, foreign.map(BackupProblem::ForeignTimeline));
@@ -141,7 +138,7 @@ impl Worker {
         let state = self.node.state();
         let recoverable_since = judgement.recoverable_since.unwrap_or_default();
         let recorded = self.own_archive(&state).and_then(|archive| archive.recoverable_since);
-        if state.feature_level >= V0_6_0 && recorded != Some(recoverable_since) {
+        if recorded != Some(recoverable_since) {
             let destination = self.config.destination.clone();
             propose(&self.node, BackupCommand::Checked { epoch, destination, recoverable_since })
                 .await?;
@@ -150,7 +147,6 @@ impl Worker {
         if let Some(BackupProblem::HistoryDiffers(_)) = judgement.problem
             && let Some(timeline) = contents.history_files.last().copied()
             && state.backups.foreign_timeline < Some(timeline)
-            && state.feature_level >= V0_5_0
         {
             propose(&self.node, BackupCommand::AvoidTimeline { epoch, timeline }).await?;
         }

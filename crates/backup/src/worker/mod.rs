@@ -31,7 +31,6 @@ use howdah_config::sections::backup::{BackupConfig, Calendar};
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{Archive, BackupCommand, Run};
-use howdah_core::level::V0_2_0;
 use howdah_core::member::host::HostEvent;
 use howdah_core::status::{BackupFacts, ClusterView, Detector, StoreFacts};
 use howdah_core::{ClusterState, Epoch, Lsn};
@@ -118,29 +117,33 @@ impl LocalBackups {
         });
         it.stores().try_for_each(Worker::prepare_directory)?;
         self.worker.get_or_init(|| it.clone());
-        let tasks = &self.node.tasks;
-        tasks.spawn(
-            "WAL archiver",
-            it.clone(),
-            |worker| async move { Box::pin(worker.lead()).await },
-        );
-        tasks.spawn("WAL archiver without a primary", it.clone(), |worker| async move {
+        let node = &self.node;
+        node.spawn_work("WAL archiver", it.clone(), |worker| async move {
+            Box::pin(worker.lead()).await
+        });
+        node.spawn_work("WAL archiver without a primary", it.clone(), |worker| async move {
             Box::pin(worker.stand_in()).await
         });
-        tasks.spawn("room for WAL", it.clone(), |worker| async move { worker.keep_room().await });
-        tasks.spawn(
-            "WAL retention",
+        node.spawn_work(
+            "room for WAL",
             it.clone(),
-            |worker| async move { worker.follow_archive().await },
+            |worker| async move { worker.keep_room().await },
         );
-        tasks.spawn("backup store probe", it.clone(), |worker| async move {
+        node.spawn_work("WAL retention", it.clone(), |worker| async move {
+            worker.follow_archive().await
+        });
+        node.spawn_work("backup store probe", it.clone(), |worker| async move {
             worker.in_each_store(Worker::probe_store).await
         });
-        tasks.spawn("standby archiver", it.clone(), |worker| async move {
+        node.spawn_work("standby archiver", it.clone(), |worker| async move {
             worker.in_each_store(Worker::help_leader).await
         });
-        tasks.spawn("backup runner", it.clone(), |worker| async move { worker.run_tasks().await });
-        tasks.spawn("backup server", it, |worker| async move { worker.serve().await });
+        node.spawn_work(
+            "backup runner",
+            it.clone(),
+            |worker| async move { worker.run_tasks().await },
+        );
+        node.spawn_work("backup server", it, |worker| async move { worker.serve().await });
         Ok(())
     }
 }
@@ -187,8 +190,8 @@ fn own_epoch(view: &ClusterView<'_>) -> Option<Epoch> {
         .timelines
         .newest()
         .is_some_and(|timeline| timeline == view.own.position.timeline);
-    let can_decode = view.state.feature_level >= V0_2_0;
-    (view.own.open_epoch == Some(record.epoch) && is_recorded && can_decode).then_some(record.epoch)
+
+    (view.own.open_epoch == Some(record.epoch) && is_recorded).then_some(record.epoch)
 }
 
 /// A member's work for one store. The worker of the first store also does what the stores have in common.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{Archive, BackupCommand, EncryptionKey};
-use howdah_core::level::{V0_3_0, V0_5_0};
 use howdah_core::status::ClusterView;
 use howdah_core::{ClusterState, Epoch, Lsn};
 use howdah_node::{clock, secrets};
@@ -33,9 +32,8 @@ fn members_have<'a>(
 impl Worker {
     pub(super) fn may_open(&self, view: &ClusterView<'_>) -> bool {
         let state = view.state;
-        let is_supported = self.config.name == StoreName::First || state.feature_level >= V0_5_0;
         let is_free = state.backups.running.is_none() || self.abandoned_archives(state).is_empty();
-        is_supported && is_free && members_have(view, &self.config.destination).all(|has| has)
+        is_free && members_have(view, &self.config.destination).all(|has| has)
     }
 
     /// The archives that are in none of this member's stores.
@@ -81,8 +79,8 @@ impl Worker {
             let next = path.resume(&state.timelines, archive.next);
             let has_last = catalog.reach(&path, Lsn(next.lsn.0.saturating_sub(1))).end >= next.lsn;
             if catalog.good(&path).next().is_some() {
-                if has_last && state.feature_level >= V0_3_0 {
-                    let store = state.store_for_log(&archive.destination);
+                if has_last {
+                    let store = Some(archive.destination.clone());
                     return propose(
                         &self.node,
                         BackupCommand::Relocate { epoch, destination, store },
@@ -92,7 +90,7 @@ impl Worker {
                 from = state.archived_anywhere().unwrap_or(next);
             }
         }
-        let beside = self.other_store().and_then(|other| state.store_for_log(&other.destination));
+        let beside = self.other_store().map(|other| other.destination.clone());
         propose(
             &self.node,
             BackupCommand::Open { epoch, destination, segment_size, from, beside, at },

@@ -2,7 +2,6 @@
 
 use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::{Archive, BackupConflict, RestorePlan, Target};
-use howdah_core::level::V0_5_0;
 use howdah_core::status::BackupFacts;
 use howdah_core::{Lsn, MemberName};
 use howdah_node::NodeHandle;
@@ -52,10 +51,7 @@ pub async fn preview<'a>(
     let planner = Planner { install, data_dir, request, accept_gap: "--accept-gap" };
     let offer =
         planner.choose((backup, store), |store| open(node, store, (major, archived))).await?;
-    let needs_all_wal = request.target == Target::Latest
-        && !request.undo
-        && !request.accept_gap
-        && state.feature_level >= V0_5_0;
+    let needs_all_wal = request.target == Target::Latest && !request.undo && !request.accept_gap;
     let for_log = RestorePlan { needs_all_wal, ..offer.plan.for_log() };
     Ok(Preview { offer, for_log, runner, runner_facts, is_archived })
 }

@@ -154,7 +154,7 @@ impl Worker {
             at,
             slot: due.slot,
             attempt: due.attempt,
-            store: view.state.store_for_log(&config.destination),
+            store: Some(config.destination.clone()),
         })
     }
 }

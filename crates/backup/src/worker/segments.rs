@@ -197,7 +197,7 @@ impl Worker {
         next: Position,
         how: ArchiveProgress,
     ) -> Result<()> {
-        let store = self.node.state().store_for_log(&self.config.destination);
+        let store = Some(self.config.destination.clone());
         propose(
             &self.node,
             BackupCommand::Archived { epoch, seen, next, how, store, at: clock::wall() },

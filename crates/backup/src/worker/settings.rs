@@ -6,7 +6,6 @@ use howdah_config::cluster::{self, FromStore};
 use howdah_core::Epoch;
 use howdah_core::cluster::backup::BackupCommand;
 use howdah_core::cluster::command::ChangeSettings;
-use howdah_core::level::V0_6_0;
 use howdah_core::status::ClusterView;
 use howdah_core::text::clip;
 use howdah_node::{Proposer, clock};
@@ -28,7 +27,7 @@ impl Worker {
         let occasion = |view: &ClusterView<'_>| {
             let state = view.state;
             self.own_archive(state)?;
-            Some((state.settings_history.version(), state.backups.begun, state.feature_level))
+            Some((state.settings_history.version(), state.backups.begun))
         };
         let mut has_failed = false;
         loop {
@@ -61,8 +60,7 @@ impl Worker {
 
     async fn record_retention(&self, epoch: Epoch) -> Result<()> {
         let state = self.node.state();
-        let archive = self.own_archive(&state).filter(|_| state.feature_level >= V0_6_0);
-        let Some(archive) = archive else { return Ok(()) };
+        let Some(archive) = self.own_archive(&state) else { return Ok(()) };
         let retention = archive.retention_for(self.config.retention(&state.settings));
         if archive.retention == Some(retention) {
             return Ok(());

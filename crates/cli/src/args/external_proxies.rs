@@ -40,7 +40,7 @@ pub enum PgbouncerCommand {
 #[derive(Debug, Args)]
 pub struct PgbouncerArgs {
     /// Read-write port of Howdah's proxy (`proxy.read_write` in the configuration)
-    #[arg(long, alias = "door", value_name = "HOST:PORT", default_value = "127.0.0.1:5000")]
+    #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:5000")]
     #[arg(value_parser = proxy_addresses)]
     pub proxy: (String, u16),
     /// Address on which PgBouncer listens

@@ -116,7 +116,7 @@ pub struct TargetArgs {
     pub member: Option<String>,
     /// Connect through the members' proxies on this port (`proxy.read_write` or `proxy.read_only` in their configurations),
     /// or through one proxy, such as `howdah proxy` at 127.0.0.1:5000
-    #[arg(long, alias = "door", value_name = "[HOST:]PORT", conflicts_with = "member", value_parser = proxy_address)]
+    #[arg(long, value_name = "[HOST:]PORT", conflicts_with = "member", value_parser = proxy_address)]
     pub proxy: Option<ProxyAddress>,
     /// Database
     #[arg(short, long, default_value = "postgres")]
@@ -148,9 +148,6 @@ pub struct DsnArgs {
 pub struct PsqlArgs {
     #[command(flatten)]
     pub target: TargetArgs,
-    /// Accepted for compatibility with version 0.1.0; it has never had an effect
-    #[arg(long, value_enum, hide = true)]
-    pub format: Option<DsnFormat>,
     /// Arguments for psql
     #[arg(last = true)]
     pub args: Vec<String>,

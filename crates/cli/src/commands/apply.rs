@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use howdah_config::cluster::Change;
 use howdah_config::desired::Desired;
-use howdah_core::level::{V0_4_0, V0_6_0, Versioned as _};
 use howdah_core::provision::Objects;
 use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
@@ -118,14 +117,14 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
     if global.output == Format::Table {
         output::print(&for_people(&view))?;
     }
-    let has_procedure = status.feature_level >= V0_4_0;
+
     // The chart's Job has no file. It only validates its values, which the leader applies when the activities permit this.
-    if has_procedure && (view.changed && args.file.is_some() || !view.removed_members.is_empty()) {
+    if view.changed && args.file.is_some() || !view.removed_members.is_empty() {
         apply.check(&view).await?;
     }
     if view.changed && !args.dry_run {
         confirm("Apply these changes?", &Confirm::Yes, args.yes)?;
-        if !(has_procedure && apply.carry_out(&view, &status).await?) {
+        if !apply.carry_out(&view, &status).await? {
             let code = apply.carry_out_here(&view).await?;
             if code != DONE {
                 return Ok(code);
@@ -166,11 +165,6 @@ fn exceptions(view: &ApplyView) -> &'static str {
     if view.overridden.is_empty() { "" } else { ", except for the values that members override" }
 }
 
-/// A member of version 0.4.0 reports only that some procedure is in progress.
-fn may_be_applying(status: &ClusterReport) -> bool {
-    status.is_applying || status.feature_level == V0_4_0 && !status.steps_in_progress.is_empty()
-}
-
 fn has_pending_restart(status: &ClusterReport) -> bool {
     status.members.iter().any(|member| !member.pending_restart.is_empty())
 }
@@ -193,10 +187,7 @@ impl Apply<'_> {
         if !status.voters.has_quorum {
             return Err(Failure::Refused(OperationError::NoMajority.to_string()));
         }
-        // An older member would call the document invalid.
-        if self.desired.objects.level() >= V0_6_0 && status.feature_level < V0_6_0 {
-            return Err(Failure::Refused(OperationError::MembersTooOld.to_string()));
-        }
+        client::require_supported(status)?;
         let mut view = ApplyView { dry_run: self.args.dry_run, ..ApplyView::default() };
         if let Some(wanted) = &self.desired.members {
             let stays = |name: &&String| {
@@ -319,7 +310,7 @@ impl Apply<'_> {
         while heard.elapsed() < SILENCE_LIMIT {
             sleep(PAUSE).await;
             match self.reach().await.map(|reached| reached.status) {
-                Ok(status) if status.voters.has_quorum && may_be_applying(&status) => {
+                Ok(status) if status.voters.has_quorum && status.is_applying => {
                     heard = Instant::now()
                 }
                 Ok(status) if status.voters.has_quorum => return Ok(true),

@@ -3,8 +3,6 @@
 use std::io::Write as _;
 use std::time::{Duration, Instant};
 
-use howdah_core::cluster::backup::stores::StoreName;
-use howdah_core::level::V0_5_0;
 use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
 use howdah_rpc::control::{BackupKeyRequest, BackupTask, BackupsRequest, StartBackupTaskRequest};
@@ -74,10 +72,8 @@ pub(super) async fn run(global: &Global, command: BackupCommand) -> Result<u8, F
 
 /// The value of `--store` for a request. A member of an earlier version would ignore it.
 pub(super) fn named_store(status: &ClusterReport, name: Option<&str>) -> Result<String, Failure> {
-    if name == Some(StoreName::Second.as_str()) && status.feature_level < V0_5_0 {
-        return Err(Failure::Refused(
-            "a second store needs version 0.5.0 on all members".to_owned(),
-        ));
+    if name.is_some() {
+        client::require_supported(status)?;
     }
     Ok(name.unwrap_or_default().to_owned())
 }

@@ -2,7 +2,6 @@
 //!
 //! A Job's directory has the new values as `howdah.yml`, as `cluster.yml` for `howdah apply`, and as `release.json`.
 
-mod finish;
 mod in_pod;
 mod update;
 
@@ -48,9 +47,6 @@ enum Step {
     /// Refuse what cannot work, and remove the members whose pods will be deleted
     #[value(hide = true)]
     Prepare,
-    /// For the chart of version 0.3.0: wait for the new pods, and apply settings, roles and databases
-    #[value(hide = true)]
-    Finish,
     /// Wait for the new pods, and replace those that no member can
     #[value(hide = true)]
     Update,
@@ -101,13 +97,6 @@ pub(super) async fn run(global: &Global, args: &ChartArgs) -> Result<u8, Failure
             Box::pin(job.prepare(read(&args.installed)?)).await?;
             let done = volumes::discard_smaller_templates(&job.release).await?;
             done.iter().try_for_each(|line| report(line))?;
-        }
-        Step::Finish => {
-            let job = Job::new(global, &args.dir, release).await?;
-            tokio::select! {
-                result = job.finish() => result?,
-                () = finish::until_superseded(args) => report("the release has been changed or uninstalled since")?,
-            }
         }
         Step::Update => update::run(&args.dir, &release).await?,
         Step::Leave => in_pod::leave(global, &args.dir, &release).await?,
@@ -161,6 +150,16 @@ impl Job {
         let reached = client::reach(&self.endpoints).await.ok();
         let status =
             reached.map(|reached| reached.status).filter(|report| report.voters.has_quorum);
+        // The pods are replaced one by one, and a new one would leave its PostgreSQL stopped.
+        if status.as_ref().is_some_and(client::is_too_old) {
+            let text = "nothing was changed: the members are older than 0.6.0; upgrade to that version of the chart and \
+                        the image first, or set hibernate=true for this upgrade, and remove it in the next";
+            return if self.release.hibernates {
+                Ok(())
+            } else {
+                Err(Failure::Refused(text.to_owned()))
+            };
+        }
         let majors: Vec<u32> = ["PG_MAJOR", "PG_OLD"]
             .into_iter()
             .filter_map(|name| std::env::var(name).ok()?.parse().ok())
@@ -244,7 +243,6 @@ impl Job {
 enum Applying {
     DryRun,
     WithoutRestart,
-    Completely,
 }
 
 /// A certificate with which the audit log names Helm.

@@ -11,7 +11,7 @@ use howdah_core::text::Diagnostic;
 use howdah_rpc::control::{ConfigHistoryRequest, GetConfigRequest, GetConfigResponse, LogRequest};
 use serde::Serialize;
 
-use super::config::{FindingView, configurations, document, running_agent};
+use super::config::{FindingView, configurations, document};
 use crate::args::Global;
 use crate::client::{self, Client, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
@@ -26,7 +26,7 @@ pub struct DoctorView {
     pub findings: Vec<ProblemView>,
     /// What a change of leader would lose, apart from WAL. This may be intended, so it is not a problem.
     pub left_behind: Vec<String>,
-    /// `None` if no member has answered, and before version 0.3.0.
+    /// `None` if no member has answered.
     pub summary: Option<Summary>,
 }
 
@@ -61,15 +61,6 @@ pub(super) async fn examine(global: &Global) -> Result<DoctorView, Failure> {
                 summary = reached.status.summary.clone();
                 left_behind.extend(reached.status.left_behind.iter().map(ToString::to_string));
                 findings.extend(reached.status.problems.iter().cloned().map(ProblemView::from));
-                let is_older = |config: &&Config| {
-                    reached
-                        .status
-                        .member(config.name.as_str())
-                        .is_some_and(|member| member.howdah_version().is_none())
-                };
-                if let Some(config) = config.as_ref().filter(is_older) {
-                    findings.extend(replaced_program(config).await);
-                }
                 let logs = logs(&reached.status, &endpoints).await;
                 findings.extend(different_states(&logs).iter().map(ProblemView::of_cluster));
                 let advice = configuration_advice(&reached.status, &endpoints)
@@ -171,14 +162,6 @@ fn differences(answers: &[(&MemberReport, GetConfigResponse)]) -> Vec<Problem> {
         }
     }
     found
-}
-
-/// An upgrade of the package does not restart the member. Members of version 0.3.0 or later report this themselves.
-async fn replaced_program(config: &Config) -> Option<ProblemView> {
-    let agent = running_agent(config).await?;
-    let program = std::fs::read_link(format!("/proc/{agent}/exe")).ok()?;
-    let path = program.to_str()?.strip_suffix(" (deleted)")?;
-    Some(ProblemView::of_this_machine(&Problem::ProgramReplaced(path.to_owned())))
 }
 
 /// The cluster-wide values in the file that the cluster has never had. Someone has probably edited the file, and expects

@@ -156,7 +156,7 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
                 args.member
             )));
         }
-        site::check(status, &args.member, args.files.site.as_deref())?;
+        site::check(status, args.files.site.as_deref())?;
         if !dry_run {
             admit(reached, &args.member).await?;
         }
@@ -235,7 +235,7 @@ async fn plan(
     member: MemberArg,
 ) -> Result<NewMember, Failure> {
     super::switchover::require_sites(&reached.status, args.site.as_deref().unwrap_or_default())?;
-    site::check(&reached.status, &member.name, args.site.as_deref())?;
+    site::check(&reached.status, args.site.as_deref())?;
     let running = running_configuration(global, args, reached).await?;
     let mut new = NewMember::plan(global, args, &reached.status, member, running)?;
     // The call fails if that member has no backups.

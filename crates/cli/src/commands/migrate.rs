@@ -139,13 +139,6 @@ async fn leader(endpoints: &mut Endpoints) -> Result<Client, Failure> {
     endpoints.client(&leader.control_address).map_err(Failure::Error)
 }
 
-fn refusal(status: tonic::Status) -> Failure {
-    match status.code() {
-        tonic::Code::Unimplemented => Failure::Refused(OperationError::MembersTooOld.to_string()),
-        _ => status.into(),
-    }
-}
-
 fn line(text: impl Into<String>) -> Progress {
     Progress { text: text.into(), ..Progress::default() }
 }
@@ -157,8 +150,7 @@ fn record(response: &MigrateResponse) -> Option<Migration> {
 pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Result<u8, Failure> {
     let request = args.request()?;
     let mut endpoints = client::endpoints(global)?;
-    let checked =
-        leader(&mut endpoints).await?.migrate(request.clone()).await.map_err(refusal)?.into_inner();
+    let checked = leader(&mut endpoints).await?.migrate(request.clone()).await?.into_inner();
     let is_met = checked.checks.iter().all(|check| check.met);
     let mut printer = Printer::new(global.output, args.dry_run);
     printer.add(&Progress { checks: checked.checks, ..Progress::default() })?;
@@ -171,8 +163,7 @@ pub(super) async fn run(global: &Global, args: &MigrateArgs) -> Result<u8, Failu
         confirm("Continue?", &Confirm::Yes, args.yes)?;
         let (database, request) =
             (request.database.clone(), MigrateRequest { dry_run: false, ..request });
-        let begun =
-            leader(&mut endpoints).await?.migrate(request).await.map_err(refusal)?.into_inner();
+        let begun = leader(&mut endpoints).await?.migrate(request).await?.into_inner();
         ending = follow(&endpoints, (args, &database), begun, &mut printer).await?;
     }
     ending.1.lines().try_for_each(|text| printer.add(&line(text)))?;

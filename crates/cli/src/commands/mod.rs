@@ -426,20 +426,4 @@ mod tests {
         assert_eq!(cli.global.output, Format::Yaml);
         assert_eq!(cli.global.config, Some(PathBuf::from("/x.yml")));
     }
-
-    #[test]
-    fn door_is_an_alias_of_proxy() {
-        for option in ["--proxy", "--door"] {
-            let cli = Cli::try_parse_from(["howdah", "dsn", option, "5000"]).unwrap();
-            let Command::Dsn(args) = cli.command else { panic!("another command") };
-            assert_eq!(args.target.proxy.map(|proxy| (proxy.host, proxy.port)), Some((None, 5000)));
-        }
-    }
-
-    #[test]
-    fn psql_still_accepts_a_format() {
-        let cli = Cli::try_parse_from(["howdah", "psql", "--format", "uri"]).unwrap();
-        let Command::Psql(args) = cli.command else { panic!("another command") };
-        assert_eq!(args.format, Some(DsnFormat::Uri));
-    }
 }

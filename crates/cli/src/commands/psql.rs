@@ -1,7 +1,6 @@
 //! `howdah psql`: replaces this process by psql, connected to the right member.
 
 use std::env::var_os;
-use std::io::Write;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -26,12 +25,6 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         let text =
             "-c names Howdah's configuration; to run a statement, write `howdah psql -- -c SQL`";
         return Err(Failure::Usage(text.to_owned()));
-    }
-    if args.format.is_some() {
-        let text = "--format has no effect with `howdah psql`; remove it, or use `howdah dsn` to \
-                    print a connection string";
-        // If stderr is closed, the warning is lost.
-        let _ = writeln!(std::io::stderr(), "howdah: warning: {text}");
     }
     if global.config.as_ref().is_some_and(|file| !file.exists()) {
         crate::output::warn(

@@ -8,7 +8,6 @@ use std::time::Duration;
 use howdah_core::cluster::activity::sequence::{
     Sequence, SequenceKind, SequenceStep, SequenceTask,
 };
-use howdah_core::level::V0_4_0;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberState, RestartConditions, RestartOrder};
 use howdah_core::text::list;
@@ -66,12 +65,7 @@ pub struct RestartArgs {
 pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
     let mut reached = client::reach(&endpoints).await?;
-    let has_procedures = reached.status.feature_level >= V0_4_0;
-    if args.cancel && !has_procedures {
-        let text =
-            "a member runs an older version, so a restart ends with the client that began it";
-        return Err(Failure::Refused(text.to_owned()));
-    }
+    client::require_supported(&reached.status)?;
     if args.cancel {
         let stream = reached.client.cancel_procedure(CancelProcedureRequest {}).await?;
         return follow(global.output, false, stream.into_inner()).await;
@@ -98,7 +92,7 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         return add_to_schedule(global, args, &mut reached, &sequence, at_ms).await;
     }
     // A single step needs no place in the log, so it is also possible without a majority, or beside another restart.
-    if has_procedures && reached.status.voters.has_quorum && sequence.steps.len() > 1 {
+    if reached.status.voters.has_quorum && sequence.steps.len() > 1 {
         procedure::run(global.output, &endpoints, &reached.status, &sequence).await
     } else {
         by_client::run(global.output, args, &endpoints, &reached.status, &sequence).await

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use howdah_core::level::V0_5_0;
 use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{BackupsRequest, RestoreRequest};
 use tokio::time::Instant;
@@ -52,7 +51,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
             output::print(&render(global.output, &view, || view.text())?)?;
         }
         // A procedure that does not refuse a restore is cancelled by it.
-        for step in status.steps_in_progress.iter().filter(|_| status.feature_level >= V0_5_0) {
+        for step in &status.steps_in_progress {
             super::act::say(global.output, &format!("This is cancelled: {step}"))?;
         }
         if args.dry_run {

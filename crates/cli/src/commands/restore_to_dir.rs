@@ -69,10 +69,10 @@ pub(super) fn run(global: &Global, args: &RestoreArgs, dir: &Path) -> Result<u8,
 async fn archive_now(global: &Global) -> Result<Sources, Failure> {
     let mut client = client::reach(&client::endpoints(global)?).await?.client;
     let action = Some(Action::ArchiveNow(true));
-    // It fails without a leader, and for a member of an earlier release.
+    // It fails without a leader.
     let flushed = client.restore(RestoreRequest { action, ..RestoreRequest::default() }).await;
     let first = client.backups(BackupsRequest { tasks_only: true }).await?.into_inner();
-    // A member of an earlier release sends neither the ends of the timelines nor that of a position.
+    // The last timeline has no end.
     let ends =
         first.timeline_end_lsns.iter().map(|lsn| Some(Lsn(*lsn))).chain(std::iter::repeat(None));
     let chain: Vec<_> = first.timelines.iter().copied().map(Timeline).zip(ends).collect();

@@ -1,7 +1,6 @@
 //! `howdah switchover`: makes another member the leader, without losing a write.
 
 use howdah_core::forecast::Precondition;
-use howdah_core::level;
 use howdah_core::report::ClusterReport;
 use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{Progress, SwitchoverRequest};
@@ -85,13 +84,7 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
 
 /// A member of an earlier version would ignore `--site`, and change the leader within the present site.
 pub(super) fn require_sites(status: &ClusterReport, site: &str) -> Result<(), Failure> {
-    if site.is_empty() || status.feature_level >= level::V0_4_0 {
-        return Ok(());
-    }
-    Err(Failure::Refused(
-        "--site needs version 0.4.0 on all members; `howdah member list` shows the versions"
-            .to_owned(),
-    ))
+    if site.is_empty() { Ok(()) } else { client::require_supported(status) }
 }
 
 /// Before a move to another site, says which failures the cluster will survive there.

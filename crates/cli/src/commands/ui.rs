@@ -131,7 +131,7 @@ impl Server {
             .describe_action(request.clone())
             .await
             .map(|overview_response| overview_response.into_inner().json);
-        let proposal: Proposal = follow::document(described, "0.4.0; use the command line")?;
+        let proposal: Proposal = follow::document(described)?;
         if !is_confirmed {
             return Ok(html(200, forms::proposal(&self.scope, &proposal)));
         }

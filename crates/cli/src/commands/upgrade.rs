@@ -104,9 +104,6 @@ pub(super) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, Failu
 fn refusal(status: tonic::Status) -> Failure {
     match status.code() {
         tonic::Code::InvalidArgument => Failure::Usage(status.message().to_owned()),
-        tonic::Code::Unimplemented => {
-            Failure::Refused("this needs members of version 0.4.0".to_owned())
-        }
         _ => status.into(),
     }
 }

@@ -170,8 +170,7 @@ impl From<RestorePlan> for PlanView {
             member: it.member,
             data_bytes: it.data_bytes,
             wal_bytes: it.wal_bytes,
-            // An earlier release sends only the size of the backup.
-            space_bytes: it.space_bytes.max(it.data_bytes),
+            space_bytes: it.space_bytes,
             backup_flaw: given(it.backup_flaw),
             free_bytes: it.free_bytes,
             estimated_ms: Some(it.estimated_ms).filter(|ms| *ms > 0),

@@ -27,7 +27,6 @@ pub fn below<'a>(
     text(Some(&summary))
 }
 
-/// Empty for a member before version 0.3.0.
 pub fn text(summary: Option<&Summary>) -> String {
     let Some(summary) = summary else { return String::new() };
     let mut text = "\n".to_owned();

@@ -1,7 +1,6 @@
 //! The section `backup`.
 
 mod calendar;
-mod earlier_schedules;
 mod options;
 mod second;
 mod store;

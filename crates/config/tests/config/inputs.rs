@@ -302,11 +302,11 @@ fn a_reload_names_edited_values_but_not_those_that_the_cluster_has_replaced() {
 }
 
 #[test]
-fn a_member_starts_with_the_backup_section_that_version_0_4_0_has_accepted() {
+fn a_schedule_is_read_as_cron_does_or_is_refused() {
     for (key, outcome) in [
         ("schedule: '0 2 1,15, * *'", Fine),
-        ("schedule: '0 0 * mon *'", FailsCheck("is read as `0 0 * 1 *`")),
-        ("drill: '0 0 * * 5#2L'", FailsCheck("is read as `0 0 * * 5#L`")),
+        ("schedule: '0 0 * mon *'", Error("invalid schedule")),
+        ("drill: '0 0 * * 5#2L'", Error("invalid schedule")),
         ("schedule: '0 0 * monday *'", Error("invalid schedule")),
         ("options: { repo-target-time: '2030-05-01 02:00:00+00' }", Warning("--store-as-of")),
     ] {

@@ -47,7 +47,7 @@ pub fn reencode(kind: Kind, bytes: &[u8]) -> Result<Vec<u8>, String> {
         Kind::Recent => record::<recent::Transaction>(&recent::key(1), bytes),
         Kind::Snapshot => {
             let snapshot = snapshot::decode(bytes).map_err(|error| error.to_string())?;
-            snapshot::encode(&snapshot, 0).map_err(|error| error.to_string())
+            snapshot::encode(&snapshot).map_err(|error| error.to_string())
         }
         Kind::HighWaterMark => {
             let slot = bytes.try_into().map_err(|_| "a slot has 512 bytes".to_owned())?;

@@ -187,7 +187,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: Vec<u8>) -> io::Result<()> {
         let decoded = decode(&state).map_err(io::Error::other)?;
         let snapshot = RaftSnapshot { meta: meta.clone(), snapshot: state };
-        write(self.dir.clone(), snapshot.clone(), decoded.feature_level).await?;
+        write(self.dir.clone(), snapshot.clone()).await?;
         let mut inner = lock(&self.inner);
         inner.last_applied = meta.last_log_id;
         inner.membership = meta.last_membership.clone();
@@ -202,8 +202,8 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 }
 
-async fn write(dir: PathBuf, snapshot: Snapshot, feature_level: u32) -> io::Result<()> {
-    tokio::task::spawn_blocking(move || snapshot::write(&dir, &snapshot, feature_level))
+async fn write(dir: PathBuf, snapshot: Snapshot) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || snapshot::write(&dir, &snapshot))
         .await
         .map_err(io::Error::other)?
 }
@@ -222,7 +222,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let state = serde_json::to_vec(self.state.as_ref()).map_err(io::Error::other)?;
         let snapshot = RaftSnapshot { meta: self.meta.clone(), snapshot: state };
-        write(self.dir.clone(), snapshot.clone(), self.state.feature_level).await?;
+        write(self.dir.clone(), snapshot.clone()).await?;
         let mut inner = lock(&self.inner);
         // A newer snapshot from the Raft leader may have been installed in the meantime.
         if inner

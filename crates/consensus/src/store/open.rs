@@ -93,11 +93,6 @@ impl StoreHandle {
         self.queue.submit(|done| Job::Put(IDENTITY, record, done)).await
     }
 
-    /// Permits the use of the file `recent`, which versions before 0.3.0 do not read.
-    pub fn use_recent_file(&self) {
-        self.queue.use_recent_file();
-    }
-
     /// Makes everything durable, and ends the writer.
     pub async fn close(&self) -> io::Result<()> {
         self.queue.submit(Job::Close).await

@@ -197,9 +197,6 @@ impl Workload {
         let dir = tempfile::tempdir().unwrap();
         let disk = Disk::new(BTreeMap::new(), seed);
         let opened = open_with(&disk, dir.path(), "demo", "n1").unwrap();
-        if seed % 4 != 1 {
-            opened.handle.use_recent_file();
-        }
         let rng = StdRng::seed_from_u64(seed + 1);
         Self { opened, disk, dir, rng, state: Acknowledged::default(), changes: BTreeMap::new() }
     }

@@ -7,7 +7,6 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use howdah_core::cluster::history::format1::TYPED_FACTS;
 use howdah_os::files::replace;
 use openraft::Snapshot as RaftSnapshot;
 
@@ -15,9 +14,8 @@ use super::format::SnapshotMetaForm;
 use crate::types::{Snapshot, SnapshotMeta};
 
 const MAGIC: &[u8; 8] = b"HWDHSNAP";
-/// The state contains reasons and events as sentences, as in version 0.1.0; see `howdah_core::cluster::history::format1`.
+/// The state contains all reasons and events as sentences. This format is only read.
 const FORMAT_SENTENCES: u32 = 1;
-/// The state contains reasons and events as typed facts. Version 0.1.0 reports this format as newer, not as damaged.
 const FORMAT: u32 = 2;
 const HEADER: usize = 24;
 
@@ -61,14 +59,12 @@ fn files(dir: &Path, clean: bool) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(found)
 }
 
-/// Encodes a snapshot of a state with this feature level.
-pub(super) fn encode(snapshot: &Snapshot, feature_level: u32) -> io::Result<Vec<u8>> {
-    let format = if feature_level < TYPED_FACTS { FORMAT_SENTENCES } else { FORMAT };
+pub(super) fn encode(snapshot: &Snapshot) -> io::Result<Vec<u8>> {
     let form = SnapshotMetaForm::from(&snapshot.meta);
     let meta = postcard::to_stdvec(&form).map_err(io::Error::other)?;
     let mut bytes = Vec::with_capacity(HEADER + meta.len() + snapshot.snapshot.len() + 4);
     bytes.extend_from_slice(MAGIC);
-    bytes.extend_from_slice(&format.to_le_bytes());
+    bytes.extend_from_slice(&FORMAT.to_le_bytes());
     bytes.extend_from_slice(&u32::try_from(meta.len()).map_err(io::Error::other)?.to_le_bytes());
     bytes.extend_from_slice(&(snapshot.snapshot.len() as u64).to_le_bytes());
     bytes.extend_from_slice(&meta);
@@ -115,8 +111,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Snapshot, SnapshotError> {
 }
 
 /// Makes `snapshot` durable, and then removes older ones.
-pub fn write(dir: &Path, snapshot: &Snapshot, feature_level: u32) -> io::Result<()> {
-    replace(&dir.join(name(&snapshot.meta)), &encode(snapshot, feature_level)?, 0o600)?;
+pub fn write(dir: &Path, snapshot: &Snapshot) -> io::Result<()> {
+    replace(&dir.join(name(&snapshot.meta)), &encode(snapshot)?, 0o600)?;
     // Another task may be writing a snapshot at the same time. Its incomplete file must remain, and it may already have
     // removed some of the older snapshots.
     for (older, path) in files(dir, false)? {
@@ -146,7 +142,7 @@ mod tests {
     #[test]
     fn a_snapshot_with_a_flipped_bit_or_a_missing_end_is_rejected() {
         let meta = SnapshotMeta::default();
-        let bytes = encode(&RaftSnapshot { meta, snapshot: b"{}".to_vec() }, 0).unwrap();
+        let bytes = encode(&RaftSnapshot { meta, snapshot: b"{}".to_vec() }).unwrap();
         assert_eq!(decode(&bytes).unwrap().snapshot, b"{}");
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
@@ -169,7 +165,7 @@ mod tests {
                 last_log_id: Some(openraft::LogId { leader_id, index }),
                 ..SnapshotMeta::default()
             };
-            write(dir.path(), &RaftSnapshot { meta, snapshot: vec![7] }, 0).unwrap();
+            write(dir.path(), &RaftSnapshot { meta, snapshot: vec![7] }).unwrap();
         }
         assert!(incomplete.exists(), "another task may still be writing it");
         let newest = read_newest(dir.path()).unwrap().unwrap();

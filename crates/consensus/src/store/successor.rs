@@ -111,7 +111,7 @@ impl Successor {
                 StoredMembership::new(last_log_id, alone.map_err(io::Error::other)?);
             let meta = SnapshotMeta { last_log_id, last_membership };
             let first = Snapshot { meta, snapshot: serde_json::to_vec(&state)? };
-            snapshot::write(dir, &first, state.feature_level)?;
+            snapshot::write(dir, &first)?;
         }
         fs::remove_file(dir.join(SEED))?;
         sync_dir(dir)

@@ -87,8 +87,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, tempfile::TempDir> for NewStore
         &self,
     ) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
-        let Opened { log, machine, handle, .. } = open_store(dir.path()).unwrap();
-        handle.use_recent_file();
+        let Opened { log, machine, .. } = open_store(dir.path()).unwrap();
         Ok((dir, log, machine))
     }
 }
@@ -405,7 +404,6 @@ async fn a_store_without_its_last_transaction_is_rejected() {
 async fn recent_transactions_survive_a_crash_and_their_loss_is_noticed() {
     let running = tempfile::tempdir().unwrap();
     let mut opened = open_store(running.path()).unwrap();
-    opened.handle.use_recent_file();
     for index in 0..ENTRIES {
         append(&mut opened.log, vec![entry(2, index)]).await;
     }
@@ -478,7 +476,6 @@ const WRITER_DIR: &str = "HOWDAH_TEST_STORE_WRITER";
 /// line break, because the test harness prints text that does not end with one.
 async fn write_until_killed(dir: &Path) -> ! {
     let mut opened = open_store(dir).unwrap();
-    opened.handle.use_recent_file();
     let last = opened.log.get_log_state().await.unwrap().last_log_id;
     let mut next = last.map_or(0, |id| id.index + 1);
     loop {

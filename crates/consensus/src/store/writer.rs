@@ -7,7 +7,6 @@ use std::fs::File;
 use std::io;
 use std::iter;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use openraft::storage::IOFlushed;
@@ -43,14 +42,9 @@ pub(super) enum Job {
 #[derive(Clone)]
 pub(super) struct Queue {
     jobs: Sender<Job>,
-    uses_recent_file: Arc<AtomicBool>,
 }
 
 impl Queue {
-    pub fn use_recent_file(&self) {
-        self.uses_recent_file.store(database::is_synced(), Ordering::Relaxed);
-    }
-
     pub fn push(&self, job: Job) -> io::Result<()> {
         self.jobs.send(job).map_err(|_| io::Error::other("the Raft store is closed"))
     }
@@ -70,14 +64,14 @@ pub(super) fn start(
     lock: File,
 ) -> io::Result<Queue> {
     let (jobs, inbox) = channel();
-    let uses_recent_file = Arc::<AtomicBool>::default();
+
     let writer = Writer {
         shared,
         stored: progress.transaction,
         progress,
         mark,
         recent,
-        uses_recent_file: Arc::clone(&uses_recent_file),
+
         recent_entries: Vec::new(),
         _lock: lock,
     };
@@ -87,7 +81,7 @@ pub(super) fn start(
             Ack::Done(done).send(result);
         }
     })?;
-    Ok(Queue { jobs, uses_recent_file })
+    Ok(Queue { jobs })
 }
 
 struct Writer {
@@ -98,7 +92,7 @@ struct Writer {
     stored: u64,
     mark: MarkFile,
     recent: RecentFile,
-    uses_recent_file: Arc<AtomicBool>,
+
     /// The entries of the transactions after `stored`.
     recent_entries: Vec<(u64, Record)>,
     _lock: File,
@@ -192,8 +186,7 @@ impl Writer {
         progress.committed = self.shared.facts().committed;
         let only_appends = changes.iter().all(|change| matches!(change, Change::Append(_)));
         let entries = appended(&changes);
-        let may_be_recent =
-            only_appends && !is_last && self.uses_recent_file.load(Ordering::Relaxed);
+        let may_be_recent = only_appends && !is_last && database::is_synced();
         if may_be_recent && self.recent.write(&progress, &entries, self.stored)? {
             self.recent_entries.extend(entries);
         } else {

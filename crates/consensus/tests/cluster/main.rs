@@ -29,8 +29,17 @@ fn start_all(members: &mut [Member]) {
 }
 
 fn upsert(name: &str, node_id: NodeId) -> Command {
-    let member = howdah_core::MemberRecord { node_id, ..howdah_core::MemberRecord::default() };
+    let member = howdah_core::MemberRecord {
+        node_id,
+        feature_level: howdah_core::level::PREVIOUS_LEVEL,
+        ..howdah_core::MemberRecord::default()
+    };
     Command::from(UpsertMember { name: name.into(), member, at: WallTime(1) })
+}
+
+/// Gives the cluster a feature level. Until then, only the commands that lead to one are proposed.
+fn register(members: &[Member]) {
+    members[0].propose(upsert(&members[0].name, members[0].status().node_id));
 }
 
 #[test]
@@ -151,6 +160,7 @@ fn a_killed_leader_is_replaced_and_followers_forward_commands() {
     let mut members = members(root.path(), 24620, 3);
     start_all(&mut members);
     wait_for_group(&members, 3);
+    register(&members);
     let first = leader(&members);
     let follower = (first + 1) % 3;
     let proposed = members[follower].propose(renewal(1));
@@ -198,6 +208,8 @@ fn a_command_that_the_next_leader_discards_is_sent_again() {
     let root = tempfile::tempdir().unwrap();
     let mut members = members(root.path(), 24690, 3);
     start_all(&mut members);
+    wait_for_group(&members, 3);
+    register(&members);
     // On a busy machine, the second attempt can meet a further election or a connection that has timed out.
     wait_for("an applied command", || {
         let result = propose_at_a_replaced_leader(&mut members)?;
@@ -211,6 +223,7 @@ fn without_a_quorum_no_command_is_applied() {
     let mut members = members(root.path(), 24625, 3);
     start_all(&mut members);
     wait_for_group(&members, 3);
+    register(&members);
     let last = leader(&members);
     for at in (0..3).filter(|at| *at != last) {
         members[at].kill();
@@ -265,6 +278,7 @@ fn a_node_whose_store_is_replaced_by_an_old_copy_is_removed() {
     let mut members = members(root.path(), 24680, 3);
     start_all(&mut members);
     wait_for_group(&members, 3);
+    register(&members);
     let first = leader(&members);
     let follower = (first + 1) % 3;
     let node_id = members[follower].status().node_id;
@@ -334,7 +348,12 @@ fn a_raft_leader_and_one_follower_are_no_majority_of_five() {
     let first = leader(&members);
     for member in &members {
         let (node_id, control_address) = (member.status().node_id, member.address.clone());
-        let record = howdah_core::MemberRecord { node_id, control_address, ..Default::default() };
+        let record = howdah_core::MemberRecord {
+            node_id,
+            control_address,
+            feature_level: howdah_core::level::PREVIOUS_LEVEL,
+            ..Default::default()
+        };
         let (name, at) = (member.name.as_str().into(), WallTime(1));
         members[first].propose(Command::from(UpsertMember { name, member: record, at }));
     }
@@ -468,11 +487,16 @@ fn a_single_node_founds_a_group_and_rejects_large_commands() {
     let error = running.runtime.block_on(proposed).unwrap_err();
     assert!(matches!(&error, ProposeError::Refused(why) if why.contains("the limit")), "{error}");
 
-    // No member has reported a feature level, so only the commands of the first release are proposed.
-    let (member, incident) = ("n1".into(), Incident::ServerEnded(Diagnostic::default()));
-    let newer = Command::from(RecordIncident { member, incident, at: WallTime(1) });
+    // The only member has the previous level, so a command of this version is not proposed.
+    register(&members);
+    let newer = Command::from(howdah_core::cluster::command::RaiseLevel {
+        level: howdah_core::FEATURE_LEVEL,
+    });
     let error = running.runtime.block_on(running.node.propose(newer, TIMEOUT)).unwrap_err();
-    assert_eq!(error, ProposeError::MembersTooOld(MembersTooOld { required: 2 }));
+    assert_eq!(
+        error,
+        ProposeError::MembersTooOld(MembersTooOld { required: howdah_core::FEATURE_LEVEL })
+    );
 }
 
 #[test]

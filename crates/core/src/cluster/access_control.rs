@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{AuditEnd, Operation};
 use crate::ids::{MemberName, WallTime};
-use crate::level::levels;
 use crate::text::clip;
 
 /// Limit for the tokens of a cluster: every request with a token is compared with all of them.
@@ -25,10 +24,6 @@ pub enum TokenRole {
     /// Manages tokens, changes passwords, and compares the members' logs.
     Admin,
 }
-
-levels!(enum TokenRole {
-    V0_1_0: [Viewer, Operator, Admin],
-});
 
 impl TokenRole {
     pub fn word(self) -> &'static str {
@@ -75,8 +70,6 @@ pub struct Audit {
     /// `None`: the command has not ended, or its end could not be recorded.
     pub end: Option<AuditEnd>,
 }
-
-levels!(struct Audit { operation, end });
 
 impl Audit {
     /// Limits the length of all texts, and escapes control characters, because clients choose some of the texts.

@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, HistoryEntry, Lsn, Position, Timeline};
-use crate::level::levels;
 use crate::safety_rules::safety_rules;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,10 +72,6 @@ pub enum HistoryConflict {
     #[error("timeline {0} does not come after its parent")]
     Disorder(Timeline),
 }
-
-levels!(enum HistoryConflict {
-    V0_1_0: [OtherFork, Unknown, Rootless, Abandoned, Disorder],
-});
 
 impl Timelines {
     /// The next number to reserve, which is above all reserved and recorded ones.

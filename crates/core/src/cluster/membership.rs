@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::election::protection::Protection;
 use crate::cluster::{Bootstrap, ClusterState, MemberRecord};
 use crate::ids::{MemberName, NodeId};
-use crate::level::levels;
 use crate::safety_rules::safety_rules;
 use crate::text::Diagnostic;
 
@@ -128,14 +127,6 @@ pub enum MembershipRefusal {
     /// The cluster has removed or replaced the machine of this member.
     Dismissed(MemberName),
 }
-
-levels!(enum MembershipRefusal {
-    V0_3_0: [
-        LastServer, HostsBackups, TooFewStandbys, NoMajorityAfter, LeaderInMaintenanceMode,
-        HasMajority, NotLost, Silent, NoSurvivorWithData, LeaderMayWrite,
-    ],
-    V0_4_0: [NoSurvivorMayLead, OtherCertificate, NotInspected, NoLog, TwoSides, OneSide, Dismissed],
-});
 
 /// Why a node was not added to the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,13 +7,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::history::event::ChangeReason;
-use super::history::format1::HasTextForm;
 use crate::cluster::{Ineligible, LogPosition, Tags};
 use crate::ids::{
     DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Nonce, Position, Timeline,
     WallTime,
 };
-use crate::level::{V0_3_0, levels};
 
 /// A member as it announced itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,10 +40,6 @@ pub enum LeaseState {
     /// An election was opened, which has ended the epoch.
     Revoked,
 }
-
-levels!(enum LeaseState {
-    V0_1_0: [Held, Released, Revoked],
-});
 
 /// The leader record. Every change is a compare-and-set, except that of `paused` while the lease is not held.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,11 +88,6 @@ pub enum OpenReason {
     LeaderEnded,
 }
 
-levels!(enum OpenReason {
-    V0_1_0: [LeaseRanOut, Released, GrantUnused, Operator],
-    V0_3_0: [SupportWithdrawn, LeaderEnded],
-});
-
 /// A vote: the member promises not to acknowledge WAL of older epochs, and states its WAL position.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -133,7 +122,7 @@ pub struct Ballot {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_extension: bool,
     /// Any other reason why the member is not fit to lead. The ballot wins only if no other can, or if an operator has named
-    /// the member. Feature level 6.
+    /// the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unfit: Option<crate::cluster::Unfit>,
     /// The member has no copy of a permanent logical slot. Among equals, it comes last.
@@ -152,33 +141,10 @@ pub(crate) fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-levels!(struct Ballot { ineligible });
-
 impl Ballot {
     /// Whether the ballot wins only if no other can.
     pub fn is_last_resort(&self) -> bool {
         self.non_electable || self.unfitness().is_some()
-    }
-
-    /// Removes what members of this feature level would not store.
-    pub(crate) fn convert_for(&mut self, level: u32) {
-        if let Some(why) = &mut self.ineligible {
-            why.convert_for(level);
-        }
-        if level < V0_3_0 {
-            self.unknown_origin = false;
-            self.restarted = false;
-            self.other_collation = false;
-            self.lacks_slot = false;
-        }
-        if level < crate::level::V0_4_0 {
-            self.written_to = None;
-            self.backlog = 0;
-            self.lacks_extension = false;
-        }
-        if level < crate::level::V0_6_0 {
-            self.unfit = None;
-        }
     }
 }
 
@@ -200,7 +166,7 @@ pub struct Election {
     /// An operator has requested a failover while the election was open.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_requested: bool,
-    /// `synchronous_mode` was on before a change of the settings during this election. Feature level 6.
+    /// `synchronous_mode` was on before a change of the settings during this election.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub was_synchronous: bool,
     pub ballots: BTreeMap<MemberName, Ballot>,
@@ -316,7 +282,7 @@ pub struct Change {
     /// `synchronous_mode` was on, and no operator allowed data loss: no acknowledged commit is lost.
     #[serde(default)]
     pub synchronous: bool,
-    /// The supporters whose withdrawals opened the election. Feature level 3.
+    /// The supporters whose withdrawals opened the election.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub withdrawn: Vec<MemberName>,
 }

@@ -16,7 +16,6 @@ use crate::cluster::{ClusterState, EventDetail, FailoverRequest, LeaseState};
 use crate::ids::{
     ClusterId, DataId, Epoch, Incarnation, MemberName, NodeId, Position, Timeline, WallTime,
 };
-use crate::level::{V0_3_0, V0_4_0};
 use crate::safety_rules::safety_rules;
 
 /// The lost members may have used this many further epochs.
@@ -110,15 +109,10 @@ impl RecoveryPlan {
             .collect()
     }
 
-    /// The survivors whose data the election considers. From feature level 4 on, no tag or fence excludes one.
+    /// The survivors whose data the election considers. No tag or fence excludes one.
     pub fn candidates(&self, state: &ClusterState) -> BTreeSet<Standby> {
         let candidate = |survivor: &Survivor| {
-            let name = state.members.get_key_value(&survivor.name)?.0;
-            let may_lead = state.restrictions(name).permit_leading()
-                && !state.is_unfit_for(name, super::Unfit::OtherCollation);
-            if !may_lead && state.feature_level < V0_4_0 {
-                return None;
-            }
+            state.members.get(&survivor.name)?;
             Some(Standby { member: survivor.name.clone(), data_id: survivor.data_id? })
         };
         self.survivors().filter_map(candidate).collect()
@@ -260,10 +254,8 @@ impl ClusterState {
                 if safety_rules().recovery_ballots { candidates.clone() } else { BTreeSet::new() };
             recovery.awaited = survivors.clone();
             recovery.survivors = survivors;
-            if self.feature_level >= V0_4_0 {
-                recovery.archived = plan.archived;
-                recovery.last_skipped = Some(last_skipped);
-            }
+            recovery.archived = plan.archived;
+            recovery.last_skipped = Some(last_skipped);
         }
         state.continue_at_site_of(&candidates);
         state.overruled.extend(plan.overrules.map(|other| (other, group.now)));
@@ -383,15 +375,14 @@ impl ClusterState {
         // Of two groups, the later one prevails (rule S13), so the new one must be later than this one, whatever the clocks
         // show.
         let at = at.max(WallTime(before.0.saturating_add(1)));
-        if self.feature_level >= V0_4_0 {
-            let NewGroup { member, node, last_entry, .. } = group.clone();
-            founders.drain(..founders.len().saturating_sub(FOUNDERS_KEPT - 1));
-            founders.push(Founder { member, node, predecessor, last_entry, at, knew_of_pause });
-        }
+        let NewGroup { member, node, last_entry, .. } = group.clone();
+        founders.drain(..founders.len().saturating_sub(FOUNDERS_KEPT - 1));
+        founders.push(Founder { member, node, predecessor, last_entry, at, knew_of_pause });
         let archive = self.archive_group();
         let mut state = self.clone();
         state.cluster_id = group.id;
-        state.feature_level = self.feature_level.max(V0_3_0);
+        // The lost members must not keep the level too low for the survivors.
+        state.raise_level_to(crate::level::PREVIOUS_LEVEL);
         state.recovery =
             Some(Recovery { first, predecessor, archive, at, founders, ..Recovery::default() });
         state.tombstones.extend(self.all_members().map(|(_, member)| member.node_id));

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::standby_cluster::StandbyCluster;
 use crate::cluster::sync::choose::{Mode, SyncPolicy};
-use crate::level::{V0_1_0, V0_3_0, V0_6_0, Versioned, levels};
 use crate::timings::{FAILOVER_AFTER_MIN, Profile, Timings};
 
 /// The parameters that must not be lower on a standby than on the primary that wrote its WAL.
@@ -62,8 +61,6 @@ pub struct Settings {
     pub standby_cluster: Option<StandbyCluster>,
 }
 
-levels!(struct Settings { profile, synchronous_mode, slots, backup, failover_delay, failover_after, failback_after, standby_cluster });
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverDelay {
     pub ms: u64,
@@ -76,12 +73,6 @@ impl FailoverDelay {
 
     pub fn duration(self) -> Duration {
         Duration::from_millis(self.ms)
-    }
-}
-
-impl Versioned for FailoverDelay {
-    fn level(&self) -> u32 {
-        if self.is_none() { V0_1_0 } else { V0_3_0 }
     }
 }
 
@@ -98,12 +89,6 @@ impl FailoverAfter {
     }
 }
 
-impl Versioned for FailoverAfter {
-    fn level(&self) -> u32 {
-        if self.is_default() { V0_1_0 } else { V0_3_0 }
-    }
-}
-
 /// For how long a member with a higher priority must have been ready until the leader switches over to it; 0 means never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailbackAfter {
@@ -116,12 +101,6 @@ impl FailbackAfter {
     }
 }
 
-impl Versioned for FailbackAfter {
-    fn level(&self) -> u32 {
-        if self.is_off() { V0_1_0 } else { V0_6_0 }
-    }
-}
-
 /// Schedules and retention, by their keys in the section `backup`. They override the members' files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSettings(pub BTreeMap<String, String>);
@@ -129,12 +108,6 @@ pub struct BackupSettings(pub BTreeMap<String, String>);
 impl BackupSettings {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
-    }
-}
-
-impl Versioned for BackupSettings {
-    fn level(&self) -> u32 {
-        if self.is_empty() { V0_1_0 } else { V0_3_0 }
     }
 }
 
@@ -149,10 +122,6 @@ impl PermanentSlot {
         *self != Self::Physical
     }
 }
-
-levels!(enum PermanentSlot {
-    V0_2_0: [Physical, Logical],
-});
 
 /// The default of `primary_start_timeout`.
 const START_TIMEOUT_MS: u64 = 300_000;

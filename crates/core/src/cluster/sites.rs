@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::earlier::Earlier;
 use crate::cluster::{ClusterState, EventDetail, Tags};
 use crate::ids::MemberName;
-use crate::level::V0_5_0;
 use crate::safety_rules::safety_rules;
 
 pub const SITE: &str = "site";
@@ -92,8 +91,7 @@ impl ClusterState {
     pub fn voting_site(&self) -> Option<&str> {
         let active = self.active_site()?;
         let sites = self.members_by_site();
-        let needs_witness = self.feature_level >= V0_5_0
-            && self.members.len() == 2
+        let needs_witness = self.members.len() == 2
             && sites.get(active).is_some_and(|there| there.iter().copied().eq(self.members.keys()));
         (sites.len() == 2 && !needs_witness && safety_rules().active_site_votes).then_some(active)
     }
@@ -229,10 +227,8 @@ impl ClusterState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::command::UpsertMember;
-    use crate::cluster::{MemberRecord, Outcome};
-    use crate::ids::WallTime;
-    use crate::level::{V0_3_0, V0_4_0};
+
+    use crate::cluster::MemberRecord;
 
     fn at(site: &str) -> Tags {
         Tags { other: [(SITE.to_owned(), site.to_owned())].into(), ..Tags::default() }
@@ -243,65 +239,10 @@ mod tests {
             ((*name).into(), MemberRecord { tags: at(site), ..MemberRecord::default() })
         };
         ClusterState {
-            feature_level: V0_4_0,
+            feature_level: crate::level::FEATURE_LEVEL,
             members: members.iter().map(member).collect(),
             ..ClusterState::default()
         }
-    }
-
-    /// Registers members of this feature level, each with its tag.
-    fn register(state: &mut ClusterState, feature_level: u32, members: &[(&str, &str)]) {
-        for (name, site) in members {
-            let member = MemberRecord { tags: at(site), feature_level, ..MemberRecord::default() };
-            let command = UpsertMember { name: (*name).into(), member, at: WallTime(0) };
-            assert_eq!(state.apply(1, command.into()), Outcome::Applied);
-        }
-    }
-
-    fn upgraded(levels: &[u32], members: &[(&str, &str)]) -> ClusterState {
-        let mut state = ClusterState::default();
-        levels.iter().for_each(|level| register(&mut state, *level, members));
-        state
-    }
-
-    #[test]
-    fn the_users_own_tag_names_no_site_until_all_members_have_dropped_it() {
-        for (levels, second) in [
-            (&[V0_3_0, V0_5_0][..], "west"),
-            (&[V0_3_0, V0_5_0], "east"),
-            (&[V0_3_0, V0_4_0, V0_5_0], "west"),
-        ] {
-            let mut state = upgraded(levels, &[("a", "east"), ("b", second)]);
-            for change in [("c", ""), ("c", "west"), ("a", "north"), ("a", ""), ("b", "")] {
-                register(&mut state, V0_5_0, &[change]);
-                assert!(
-                    state.sites.is_none() && state.ignores_site_tag(),
-                    "{levels:?}: {change:?}"
-                );
-            }
-            register(&mut state, V0_5_0, &[("c", ""), ("d", "dr")]);
-            assert_eq!(state.site_of(&"d".into()), Some("dr"), "{levels:?}");
-        }
-    }
-
-    #[test]
-    fn a_tag_from_version_0_4_0_or_later_names_a_site() {
-        for levels in [&[V0_4_0, V0_5_0][..], &[V0_5_0]] {
-            let state = upgraded(levels, &[("a", "east"), ("b", "west")]);
-            assert_eq!(state.members_by_site().len(), 2, "{levels:?}");
-            let mut state = upgraded(levels, &[("a", "east")]);
-            register(&mut state, V0_5_0, &[("b", "west")]);
-            assert_eq!(state.members_by_site().len(), 2, "{levels:?}");
-        }
-    }
-
-    /// Members of version 0.4.0 apply the same log, and must get the same state.
-    #[test]
-    fn at_level_4_a_new_member_gives_the_users_own_tag_its_meaning() {
-        let mut state = upgraded(&[V0_3_0, V0_4_0], &[("a", "east"), ("b", "west")]);
-        assert!(state.sites.is_none() && state.ignores_site_tag());
-        register(&mut state, V0_5_0, &[("c", "west")]);
-        assert_eq!(state.members_by_site().len(), 2);
     }
 
     #[test]

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Bootstrap, ClusterState};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_4_0, Versioned};
 use crate::text::Diagnostic;
 
 /// The setting `standby_cluster`.
@@ -31,12 +30,6 @@ impl StandbyCluster {
 
     pub fn restore_command(&self) -> Option<&String> {
         self.parameters.get("restore_command")
-    }
-}
-
-impl Versioned for StandbyCluster {
-    fn level(&self) -> u32 {
-        V0_4_0
     }
 }
 

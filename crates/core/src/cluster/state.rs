@@ -123,7 +123,7 @@ pub struct ClusterState {
     /// The groups against which an operator has chosen this one, and when.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub overruled: BTreeMap<ClusterId, WallTime>,
-    /// When a lease was last renewed, by the clock of its holder. `None` before feature level 4.
+    /// When a lease was last renewed, by the clock of its holder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_renewal: Option<WallTime>,
     /// Raft nodes that were removed, or are being removed. Their ids are never used again.
@@ -176,7 +176,7 @@ pub struct ClusterState {
     /// Oldest first.
     pub changes: VecDeque<Change>,
     /// The last epoch that ended with [`ReleaseReason::CannotServe`](super::history::event::ReleaseReason::CannotServe), and the number
-    /// in that reason. Feature level 6.
+    /// in that reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub could_not_serve: Option<(Epoch, u32)>,
     #[serde(skip_serializing_if = "Requested::is_empty")]

@@ -70,7 +70,7 @@ impl Succession {
     }
 }
 
-/// What a node says about its own group in each greeting. Version 0.3.0 says nothing.
+/// What a node says about its own group in each greeting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Standing {
@@ -257,8 +257,7 @@ impl ClusterState {
     ) -> bool {
         if theirs.founders.is_empty() {
             // Only older versions name no founder, so the founder's machine has missed the upgrade of all members.
-            let is_outdated = has_outlived && self.feature_level >= crate::level::V0_4_0;
-            return is_outdated || self.membership.removed.contains(&greeting.member);
+            return has_outlived || self.membership.removed.contains(&greeting.member);
         }
         self.other_founders(theirs).any(|founder| self.has_dismissed(&founder.member, founder.node))
     }

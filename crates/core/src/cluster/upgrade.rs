@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::backup::Archive;
 use crate::cluster::{ClusterState, Tags, Timelines};
 use crate::ids::{ClusterId, DataId, Lsn, MemberName, Position, Timeline, WallTime};
-use crate::level::levels;
 use crate::text::Diagnostic;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,10 +147,6 @@ pub enum UpgradeConflict {
     NoWayBack,
     NotReady,
 }
-
-levels!(enum UpgradeConflict {
-    V0_4_0: [Running, Outdated, WayBackOpen, NoWayBack, NotReady],
-});
 
 impl Upgrades {
     pub fn is_unused(&self) -> bool {

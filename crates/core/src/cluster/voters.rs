@@ -11,7 +11,6 @@ use crate::cluster::ClusterState;
 use crate::cluster::MemberRecord;
 use crate::cluster::command::{Command, RecordVoters, RemoveMember, RetireNode};
 use crate::ids::{MemberName, NodeId, WallTime};
-use crate::level::{V0_1_0, V0_3_0};
 use crate::options::raft::MAX_VOTERS;
 use crate::safety_rules::safety_rules;
 
@@ -56,6 +55,10 @@ pub fn voters_for(nodes: usize) -> usize {
 
 /// The next step of the Raft leader `leader`; `None` if there is nothing to do now.
 pub fn next_step(state: &ClusterState, nodes: &[Node], leader: NodeId) -> Option<VoterStep> {
+    // A Raft leader of an older version would choose other voters, and each would undo the other's changes.
+    if state.is_too_old() {
+        return None;
+    }
     let group = Group { state, nodes, leader };
     let change = group.retire_node().or_else(|| group.change_voters());
     change.or_else(|| group.drop_node()).or_else(|| group.command())
@@ -192,12 +195,6 @@ impl<'a> Group<'a> {
     /// of those that were chosen before it.
     fn wanted(&self) -> Vec<&'a Node> {
         let mut candidates = self.candidates();
-        // A Raft leader of an older version gives a vote to every node, and would undo each change.
-        if (V0_1_0..V0_3_0).contains(&self.state.feature_level) {
-            candidates.sort_by_key(|node| !node.votes);
-            candidates.truncate(MAX_VOTERS);
-            return candidates;
-        }
         let size = self.size(&candidates);
         let mut chosen = Vec::new();
         let per_site = if self.can_spread(&candidates, size) { size / 2 } else { size };
@@ -292,7 +289,7 @@ impl<'a> Group<'a> {
         let state = self.state;
         let at = WallTime::default();
         let voters: BTreeSet<MemberName> = self.voters().map(|node| node.member.clone()).collect();
-        if state.feature_level >= V0_3_0 && voters != state.membership.voters {
+        if voters != state.membership.voters {
             return Some(VoterStep::Propose(Box::new(RecordVoters { voters, at }.into())));
         }
         let may_go = |name: &&MemberName| !voters.contains(*name) && !state.must_keep(name);

@@ -6,7 +6,6 @@ use crate::cluster::activity::{Activity, ActivityRequest, Ruling};
 use crate::cluster::operation::Unhealthy;
 use crate::cluster::standby_cluster::StandbyRefusal;
 use crate::cluster::{ClusterState, OperationError};
-use crate::level::V0_5_0;
 use crate::text::Diagnostic;
 
 impl ClusterState {
@@ -34,10 +33,10 @@ impl ClusterState {
                     unmet,
                 ))
             }
-            Ruling::Cancel if self.feature_level >= V0_5_0 => {
+            Ruling::Cancel => {
                 Some(check(Precondition::RunningWork, CheckDetail::Cancelled(activity), None))
             }
-            Ruling::Allow | Ruling::Replace | Ruling::Cancel => None,
+            Ruling::Allow | Ruling::Replace => None,
         };
         let found: Vec<Check> = self.activities().filter_map(of_activity).collect();
         let met =

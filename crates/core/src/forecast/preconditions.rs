@@ -389,10 +389,7 @@ impl ClusterView<'_> {
         };
         let promoted = state.members.keys().filter(is_promoted).cloned().collect();
         let is_donor = |name: &&MemberName| {
-            state.feature_level >= crate::level::V0_5_0
-                && self
-                    .recent_peer(candidate)
-                    .is_some_and(|peer| peer.facts.failed_fetches.is_none())
+            self.recent_peer(candidate).is_some_and(|peer| peer.facts.failed_fetches.is_none())
                 && self.recent_peer(name).is_some_and(|peer| peer.facts.offers_wal)
         };
         let fetched = state
@@ -406,8 +403,7 @@ impl ClusterView<'_> {
             .map(|(end, name)| (name.clone(), end.lsn.bytes_since(reached.lsn)));
         let candidate = candidate.clone();
         let bytes = written.bytes_since(reached.lsn);
-        let archived =
-            state.archived_anywhere().filter(|_| state.feature_level >= crate::level::V0_6_0);
+        let archived = state.archived_anywhere();
         let archived_bytes = archived.map_or(0, |next| next.lsn.bytes_since(reached.lsn));
         let bytes = bytes.max(archived_bytes);
         Some(PossibleLoss::Known { candidate, bytes, promoted, donor, archived_bytes })

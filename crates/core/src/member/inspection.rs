@@ -146,6 +146,7 @@ mod tests {
                 timings: Settings::default().timings(),
                 members_expected: 1,
                 is_stopped_side: false,
+                has_old_guard: false,
             };
             let adopted =
                 Adopted { incarnation: Incarnation(1), identity: Default::default(), server: None };

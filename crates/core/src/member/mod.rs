@@ -82,6 +82,8 @@ pub struct Config {
     pub members_expected: usize,
     /// See `Reaction::Stop`.
     pub is_stopped_side: bool,
+    /// See `AgentView::has_old_guard`.
+    pub has_old_guard: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -121,12 +123,14 @@ pub struct Member {
     source: source::SourceView,
     decision: Decision,
     effects: Vec<Effect>,
+    /// The adopted server, until its reload has begun.
+    unreloaded: Option<i32>,
 }
 
 impl Member {
     /// A member whose agent has just started. `seed` must be a new random number.
     pub fn new(config: Config, adopted: &Adopted, seed: u64, now: BootInstant) -> Self {
-        let mut member = Self {
+        Self {
             config,
             random: Random(seed),
             started: now,
@@ -155,13 +159,13 @@ impl Member {
             source: source::SourceView::default(),
             decision: Decision::wait(Reason::Probing),
             effects: Vec::new(),
-        };
-        if let Some(server) = &adopted.server
-            && safety_rules().adopted_reload
-        {
-            member.reload_adopted(server.pid, now);
+            unreloaded: adopted.server.as_ref().map(|server| server.pid),
         }
-        member
+    }
+
+    /// Whether this version must leave PostgreSQL alone; see `decide::outdated`.
+    fn is_hindered(&self) -> bool {
+        self.config.has_old_guard || self.state.is_too_old()
     }
 
     /// Reloads a server that an earlier agent started. That agent may have ended after it wrote the configuration
@@ -182,6 +186,13 @@ impl Member {
         self.note_upgrade_work();
         for event in events {
             self.process(event);
+        }
+        if !self.is_hindered()
+            && let Some(pid) = self.unreloaded.take()
+            && self.postgres.pid() == Some(pid)
+            && safety_rules().adopted_reload
+        {
+            self.reload_adopted(pid, now);
         }
         self.advance_all();
         let state = self.state.clone();
@@ -507,6 +518,7 @@ impl Member {
                 stopping_since: self.stopping_since,
                 members_expected: self.config.members_expected,
                 is_stopped_side: self.config.is_stopped_side,
+                has_old_guard: self.config.has_old_guard,
                 registered: own.is_some(),
                 registered_at: self.registered_at,
                 has_moved: own

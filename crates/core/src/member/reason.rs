@@ -49,6 +49,12 @@ pub enum Reason {
     AwaitsPartner(MemberName),
     /// See `Reaction::Stop`.
     AwaitsChoiceOfSide,
+    /// See `ClusterState::is_too_old`.
+    AwaitsOutdatedMembers(Vec<MemberName>),
+    /// These members have not returned, and the others have this version.
+    RaisesLevel,
+    /// See `AgentView::has_old_guard`.
+    AwaitsNewGuard,
     /// This member has no PostgreSQL.
     Witness,
     /// This standby has the most WAL, and the tag `nofailover`.

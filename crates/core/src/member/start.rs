@@ -115,6 +115,7 @@ mod tests {
             timings: Settings::default().timings(),
             members_expected: 3,
             is_stopped_side: false,
+            has_old_guard: false,
         };
         let identity =
             Identity { origin: Origin::Cluster, standby: !was_primary, ..Identity::default() };

@@ -135,7 +135,10 @@ impl Member {
             },
             replayed: server.map(|server| server.replayed).filter(|lsn| lsn.0 > 0),
             data_id: local.data_id,
-            eligible: serves && !stopping && self.state.restrictions(me).permit_leading(),
+            eligible: serves
+                && !stopping
+                && !self.is_hindered()
+                && self.state.restrictions(me).permit_leading(),
             admits_clients: serves && self.postgres.admits_clients() && !self.support.is_suspended,
             checkpointed: local.checkpoints.has_first,
             stopping,
@@ -151,30 +154,36 @@ impl Member {
             },
             was_writable: awaits_first_data
                 && self.postgres.cluster().is_some_and(|data| data.was_writable),
-            facts: PeerFacts {
-                inspected_in: if awaits_first_data { local.inspected_in } else { None },
-                candidacy: self.candidacy(&local),
-                offers_wal: self.has_wal_of_cluster(&local),
-                failed_fetches: self.fetch.failed.as_ref().map(|failed| failed.count),
-                replaces_ballot: self
-                    .own_ballot()
-                    .is_some_and(|ballot| local.has_added_wal_since(ballot)),
-                archive_answer: self.fetch.archive_answer,
-                restart: match local.activity() {
-                    Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
-                    _ => local.restart_due.map(|_| Restart::Due),
-                },
-                lacks_slot: server.is_some_and(|server| server.lacks_slot),
-                gets_data: self.gets_data(&local),
-                gets_wal_of_source: self.gets_wal_of_source(),
-                has_caught_up: self.state.sites.is_some() && local.has_caught_up,
-                cannot_start: self.state.is_standby_cluster() && local.cannot_start(),
-                prepares_undo: self.prepares_undo(),
-                cannot_serve: local.failing.is_some(),
-                would_serve: self.would_serve(),
-                cannot_connect: self.cannot_connect(&local.pg, local.pg_since),
-                is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
+            facts: self.facts(&local),
+        }
+    }
+
+    fn facts(&self, local: &LocalView) -> PeerFacts {
+        let server = self.postgres.status();
+        let awaits_first_data = self.state.system_identifier().is_none();
+        PeerFacts {
+            inspected_in: if awaits_first_data { local.inspected_in } else { None },
+            candidacy: if self.is_hindered() { None } else { self.candidacy(local) },
+            offers_wal: !self.is_hindered() && self.has_wal_of_cluster(local),
+            failed_fetches: self.fetch.failed.as_ref().map(|failed| failed.count),
+            replaces_ballot: self
+                .own_ballot()
+                .is_some_and(|ballot| local.has_added_wal_since(ballot)),
+            archive_answer: self.fetch.archive_answer,
+            restart: match local.activity() {
+                Some(Job::Stop | Job::Restart | Job::Start) => Some(Restart::Begun),
+                _ => local.restart_due.map(|_| Restart::Due),
             },
+            lacks_slot: server.is_some_and(|server| server.lacks_slot),
+            gets_data: self.gets_data(local),
+            gets_wal_of_source: self.gets_wal_of_source(),
+            has_caught_up: self.state.sites.is_some() && local.has_caught_up,
+            cannot_start: self.state.is_standby_cluster() && local.cannot_start(),
+            prepares_undo: self.prepares_undo(),
+            cannot_serve: local.failing.is_some(),
+            would_serve: self.would_serve(),
+            cannot_connect: self.cannot_connect(&local.pg, local.pg_since),
+            is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
         }
     }
 

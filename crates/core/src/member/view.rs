@@ -62,6 +62,8 @@ pub struct AgentView {
     pub members_expected: usize,
     /// See `Reaction::Stop`.
     pub is_stopped_side: bool,
+    /// The guard reads another clock than this agent, so it could not enforce a deadline.
+    pub has_old_guard: bool,
     /// The replicated state names this member's present node.
     pub registered: bool,
     /// Since when it does so.

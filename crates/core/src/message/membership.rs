@@ -95,8 +95,7 @@ impl Display for MembershipRefusal {
                  `howdah init --from-backup`",
             ),
             Self::NoSurvivorMayLead => f.write_str(
-                "each survivor with data is fenced, has the tag nofailover, or sorts text differently, and a recovery \
-                 can overrule this only if all members ran version 0.4.0 or later; start another member",
+                "no survivor with data may lead; start another member",
             ),
             Self::OtherCertificate(members) => write!(
                 f,

@@ -236,6 +236,9 @@ impl Display for AuditResult {
     }
 }
 
+const MEMBERS_TOO_OLD: &str = "a member runs an older version; upgrade all members first, and those before 0.6.0 either through \
+    that version, or while all members are stopped";
+
 impl Display for OperationError {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
@@ -262,7 +265,7 @@ impl Display for OperationError {
             Self::RestartCondition(condition) => write!(f, "refused: {condition}"),
             Self::MemberUnreachable { member } => write!(f, "refused: {member} is unreachable"),
             Self::RefusedByMember(reason) => write!(f, "refused: {reason}"),
-            Self::MembersTooOld => f.write_str("a member runs an older version; upgrade all members first"),
+            Self::MembersTooOld => f.write_str(MEMBERS_TOO_OLD),
             Self::InvalidConfiguration => {
                 f.write_str("refused: the configuration has errors; nothing was changed")
             }

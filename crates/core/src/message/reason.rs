@@ -52,6 +52,9 @@ impl Display for Reason {
             | Self::AwaitsNewAddress
             | Self::AwaitsPartner(_)
             | Self::AwaitsChoiceOfSide
+            | Self::AwaitsOutdatedMembers(_)
+            | Self::RaisesLevel
+            | Self::AwaitsNewGuard
             | Self::Witness
             | Self::OtherSystem { .. }
             | Self::Paused
@@ -162,6 +165,15 @@ Reason::KillsStuckQuery => f.write_str("killing PostgreSQL: writes wait for its 
         ),
         Reason::AwaitsChoiceOfSide => {
             f.write_str("keeping the data unchanged until an operator has chosen a side; see `howdah doctor`")
+        }
+        Reason::AwaitsOutdatedMembers(members) => write!(
+            f,
+            "leaving PostgreSQL alone, because Howdah on {} is older than 0.6.0; see `howdah doctor`",
+            crate::text::list(members)
+        ),
+        Reason::RaisesLevel => f.write_str("continuing without the older members, which do not respond"),
+        Reason::AwaitsNewGuard => {
+            f.write_str("leaving PostgreSQL alone, because the guard is of version 0.1.0; restart the service")
         }
         Reason::Witness => f.write_str("storing the replicated log as a witness"),
         Reason::AwaitsNewAddress => {

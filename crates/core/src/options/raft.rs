@@ -1,6 +1,6 @@
 //! What the configuration must know of the replicated log.
 
-/// Maximum size of a command in the log, as JSON, in bytes. Members of version 0.1.0 reject longer ones.
+/// Maximum size of a command in the log, as JSON, in bytes. Members of the previous release reject longer ones.
 pub const MAX_COMMAND_BYTES: usize = 64 * 1024;
 
 /// Name of the agent's socket, which is in the directory of the Raft store.

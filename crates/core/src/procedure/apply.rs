@@ -13,7 +13,6 @@ use crate::cluster::command::{AdvanceApply, BeginRemoval};
 use crate::cluster::operation::{OperationError, WaitingFor};
 use crate::forecast::first_unmet;
 use crate::ids::{MemberName, WallTime};
-use crate::level::V0_5_0;
 use crate::provision::Objects;
 use crate::status::{ClusterView, Readiness};
 
@@ -61,11 +60,7 @@ impl Changes {
                     .map_or(Work::Done, Work::AwaitJoin)
             }
             Stage::Settings if view.awaits_settings() => Work::Wait,
-            Stage::Objects | Stage::Extensions => match stage.part_of(&self.objects) {
-                // Older members know no separate stage for the extensions.
-                _ if view.state.feature_level < V0_5_0 => provision(view, self.objects.clone()),
-                part => provision(view, part),
-            },
+            Stage::Objects | Stage::Extensions => provision(view, stage.part_of(&self.objects)),
             Stage::Removal => self.removal(view, backup_host),
             Stage::Restart if !self.restart => Work::Done,
             Stage::Restart if !view.state.permits(ActivityRequest::Restart) => Work::Wait,
@@ -161,7 +156,7 @@ impl Procedure for Applying {
             return None;
         }
         let is_late = view.now.since(memory.progressed) > limit;
-        let proceed = || self.advance(stage.successor(view.state.feature_level), None);
+        let proceed = || self.advance(stage.successor(), None);
         let fail = |why| self.advance(Stage::Ended(Err(why)), None);
         let time_out =
             |waiting_for| fail(OperationError::TimedOut { waiting_for, seconds: limit.as_secs() });

@@ -113,9 +113,8 @@ impl Procedure for CurrentStep {
         }
     }
 
-    fn extension(&self, view: &ClusterView<'_>) -> Option<Command> {
-        let extension = ExtendSequence { id: self.id, at: WallTime::default() };
-        (view.state.feature_level >= crate::level::V0_5_0).then(|| extension.into())
+    fn extension(&self, _: &ClusterView<'_>) -> Option<Command> {
+        Some(ExtendSequence { id: self.id, at: WallTime::default() }.into())
     }
 
     fn next(&self, view: &ClusterView<'_>, memory: &Memory<Self>) -> Option<Next<Self>> {

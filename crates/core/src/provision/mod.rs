@@ -7,7 +7,6 @@ use std::fmt::{Debug, Display, Formatter, Result};
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::{V0_3_0, V0_6_0, Versioned};
 use access::{Access, AccessChange, Schema};
 
 /// Roles and databases, by their names.
@@ -79,12 +78,6 @@ pub struct Database {
     pub access: Option<Access>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub schemas: BTreeMap<String, Schema>,
-}
-
-impl Versioned for Objects {
-    fn level(&self) -> u32 {
-        if self.databases.values().any(Database::has_rights) { V0_6_0 } else { V0_3_0 }
-    }
 }
 
 /// No change drops a role, a database or an extension.

@@ -46,9 +46,9 @@ pub struct ClusterReport {
     pub sequence: Option<Sequence>,
     /// One line for each procedure of an operator that is in progress.
     pub steps_in_progress: Vec<String>,
-    /// A `howdah apply` is in progress. Always false before version 0.5.0.
+    /// A `howdah apply` is in progress.
     pub is_applying: bool,
-    /// The level that all members support; 0 if the member that answers is older than version 0.4.0.
+    /// The level that all members support; 0 if it is not known.
     pub feature_level: u32,
     /// The members' tag `site` is the user's own, and names no site.
     pub ignores_site_tag: bool,
@@ -61,13 +61,13 @@ pub struct ClusterReport {
     pub members: Vec<MemberReport>,
     /// The members without PostgreSQL, in alphabetical order.
     pub witnesses: Vec<MemberReport>,
-    /// The members that could take over now. `None` before version 0.3.0.
+    /// The members that could take over now.
     pub candidates: Option<Vec<MemberName>>,
     /// What a change of leader would lose, apart from WAL.
     pub left_behind: Vec<Reported<LeftBehind>>,
     /// The problems of the cluster and of its members, errors first.
     pub problems: Vec<ProblemReport>,
-    /// `None` before version 0.3.0, and in the result of [`ClusterView::report`], which does not know the time.
+    /// `None` in the result of [`ClusterView::report`], which does not know the time.
     pub summary: Option<Summary>,
 }
 

@@ -172,7 +172,7 @@ impl ClusterReport {
     }
 
     /// With fewer than three voters, the loss of the majority is a problem of its own, with a better remedy. Only the
-    /// standbys themselves count then, as they do if a member before version 0.3.0 has answered.
+    /// standbys themselves count then.
     fn has_candidate(&self) -> bool {
         match self.candidates.as_ref().filter(|_| self.voters.total > 2) {
             Some(candidates) => !candidates.is_empty(),

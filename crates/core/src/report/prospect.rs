@@ -5,7 +5,6 @@ use crate::cluster::sites::Sites;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{ClusterState, LeaderRecord, LeaseState, MemberRecord, Tags};
 use crate::forecast::Prospect;
-use crate::level::{FEATURE_LEVEL, V0_4_0};
 use crate::status::{MemberReport, MemberState, RaftRole};
 use crate::text::list;
 
@@ -56,8 +55,8 @@ impl ClusterReport {
 
     /// A client does not have the replicated state. This is the part of it that decides who votes and who may lead.
     fn state_with<'a>(&self, members: impl Iterator<Item = &'a MemberReport>) -> ClusterState {
-        let feature_level = if self.feature_level == V0_4_0 { V0_4_0 } else { FEATURE_LEVEL };
-        let mut state = ClusterState { feature_level, ..ClusterState::default() };
+        let mut state =
+            ClusterState { feature_level: crate::level::FEATURE_LEVEL, ..ClusterState::default() };
         for member in members {
             let tags = Tags {
                 nofailover: member.has_tag("nofailover"),

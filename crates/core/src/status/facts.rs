@@ -14,7 +14,6 @@ use crate::text::Diagnostic;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberFacts {
-    /// `None` before version 0.3.0.
     pub agent: Option<AgentFacts>,
     /// The version of the cluster-wide settings that is in force.
     pub settings_version: u64,
@@ -78,7 +77,7 @@ pub struct MemberFacts {
     /// `None` without `apply_file`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileFacts>,
-    /// `None` until its running server was asked, and before version 0.6.0.
+    /// `None` until its running server was asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<OwnSettings>,
     /// Its list of pending parameters is older than its configuration files.

@@ -53,7 +53,7 @@ pub use view::{ClusterView, NotWritable};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reported<T> {
     Known(T),
-    /// Only its text is available: the control API and version 0.1.0 send texts, and a newer version can send a fact
+    /// Only its text is available: the control API sends texts, and a newer version can send a fact
     /// that this one does not know.
     Text(String),
 }

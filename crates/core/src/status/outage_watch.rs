@@ -11,7 +11,6 @@ use super::{ClusterView, MemberState, NotWritable, Reported};
 use crate::cluster::command::RecordOutage;
 use crate::cluster::history::journal::{OutageCause, Term};
 use crate::ids::{BootInstant, Epoch, WallTime, millis};
-use crate::level::V0_6_0;
 
 /// Commits can wait for a shorter time while one synchronous standby replaces another.
 const MIN_COMMIT_WAIT: Duration = Duration::from_millis(250);
@@ -247,9 +246,7 @@ fn own_beginning(view: &ClusterView<'_>, local: &LocalEvidence) -> (BootInstant,
             (MemberState::Stalled, _) => (now - timings.probe_timeout, OutageCause::VolumeStalled),
             (_, Some(why)) => (now, OutageCause::Refused(why)),
             (_, None) if let Some(since) = local.failing_since => {
-                // Older members could not read the more precise cause.
-                let is_known = view.state.feature_level >= V0_6_0;
-                (since, if is_known { OutageCause::ChecksFailed } else { OutageCause::ServerHung })
+                (since, OutageCause::ChecksFailed)
             }
             (_, None) if own.running => (now, OutageCause::ServerStopped),
             (_, None) => (now, OutageCause::ServerEnded),

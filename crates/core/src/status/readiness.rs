@@ -105,8 +105,7 @@ fn after_start(view: &ClusterView<'_>) -> Readiness {
 /// A member with a new address can stream, and even lead the Raft group, while no other member can connect to it.
 fn is_reached(view: &ClusterView<'_>) -> bool {
     let receives = |status: &MemberStatus| {
-        // Older versions do not report this. Waiting for it would block their upgrade.
-        status.receives.as_ref().is_none_or(|all| all.get(view.me) == Some(&view.own.incarnation))
+        status.receives.as_ref().is_some_and(|all| all.get(view.me) == Some(&view.own.incarnation))
     };
     let reaches = |name: &MemberName| {
         name == view.me
@@ -196,7 +195,7 @@ mod tests {
             standby.at_second(1)
         };
         assert_eq!(after(|_| ()), Readiness::Ready);
-        assert_eq!(after(|member| member.received_by_leader = None), Readiness::Ready);
+        assert_eq!(after(|member| member.received_by_leader = None), Readiness::NotReached);
         assert_eq!(after(|member| member.received_by_leader = Some(6)), Readiness::NotReached);
         assert_eq!(after(|member| member.raft.quorum = false), Readiness::NoMajority);
         assert_eq!(

@@ -37,7 +37,7 @@ pub struct MemberStatus {
     pub peer_facts: PeerFacts,
     /// The member is in contact with a majority of the Raft group.
     pub has_quorum: bool,
-    /// The members whose status it receives. `None` before version 0.3.0.
+    /// The members whose status it receives.
     pub receives: Option<BTreeMap<MemberName, Incarnation>>,
     /// `None` if it is unknown.
     pub readiness: Option<Readiness>,
@@ -84,7 +84,7 @@ pub struct MemberStatus {
     pub secrets_version: u64,
 
     pub proxy: ProxyReport,
-    /// `None` without TLS, and before version 0.3.0.
+    /// `None` without TLS.
     pub authorities: Option<super::Authorities>,
     /// `None` if the member has no section `backup`.
     pub backups: Option<BackupFacts>,

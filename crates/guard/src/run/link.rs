@@ -6,8 +6,8 @@ use std::os::unix::net::UnixStream;
 
 use crate::frame::{FrameError, Frames, encode};
 use crate::terms::Refusal;
-use crate::version1::{self, Direction};
-use crate::wire::{FromGuard, Reply, Request, VERSION};
+
+use crate::wire::{FromGuard, Reply, Request};
 
 /// If more output than this is unread, the connection is considered broken. In bytes.
 const OUTPUT_MAX: usize = 16 << 20;
@@ -24,8 +24,6 @@ pub(super) struct Link {
     output: Vec<u8>,
     ended: bool,
     broken: Option<String>,
-    /// The agent's version of the messages.
-    version: u32,
 }
 
 impl Link {
@@ -33,11 +31,7 @@ impl Link {
         stream.set_nonblocking(true)?;
         let input = Frames::default();
         let output = Vec::new();
-        Ok(Self { stream, input, output, ended: false, broken: None, version: VERSION })
-    }
-
-    pub fn has_version1(&self) -> bool {
-        self.version < 2
+        Ok(Self { stream, input, output, ended: false, broken: None })
     }
 
     pub fn as_fd(&self) -> BorrowedFd<'_> {
@@ -82,24 +76,11 @@ impl Link {
             Ok(None) => return Ok(None),
             Err(error) => return Err(error.to_string()),
         };
-        let (id, mut request) = parse_request(&value)?;
-        match &mut request {
-            Ok(Request::Hello { version }) => self.version = *version,
-            Ok(request) if self.has_version1() => {
-                version1::convert_request(request, Direction::Received);
-            }
-            _ => {}
-        }
-        Ok(Some((id, request)))
+        parse_request(&value).map(Some)
     }
 
     /// Sends a message, or stores it until the agent reads.
-    pub fn send(&mut self, mut message: FromGuard) {
-        if let FromGuard::Reply { reply, .. } = &mut message
-            && self.has_version1()
-        {
-            version1::convert_reply(reply, Direction::Sent);
-        }
+    pub fn send(&mut self, message: FromGuard) {
         let frame = match (encode(&message), message) {
             (Ok(frame), _) => Ok(frame),
             // The caller gets an answer, even if it cannot be the intended one.

@@ -18,7 +18,7 @@ use crate::vip::VipProcess;
 use crate::wire::{
     Postmaster, ProcessInfo, Reply, Request, StartPostgres, Status, VERSION, VERSION_MIN,
 };
-use crate::{lock_file, procfs, signal_file};
+use crate::{lock_file, signal_file};
 
 /// Work that a child process does, because the disk may hang.
 #[derive(Debug)]
@@ -286,13 +286,10 @@ impl Guard {
         let mut pids = scan.descendants(postmaster.pid);
         pids.sort_unstable();
         pids.insert(0, postmaster.pid);
-        // Only agents of version 1 need titles from the guard. Others read them themselves, because
-        // this can wait for the process and delay the guard.
-        let reads_titles = self.link.as_ref().is_some_and(Link::has_version1);
+        // The agent reads the titles, because that can wait for the process, and would delay the guard.
         let info = |pid| {
             let ppid = scan.processes.get(&pid)?.ppid;
-            let title = if reads_titles { procfs::title(pid) } else { String::new() };
-            Some(ProcessInfo { pid, ppid, title })
+            Some(ProcessInfo { pid, ppid, title: String::new() })
         };
         Reply::Processes(pids.into_iter().filter_map(info).collect())
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use howdah_core::MemberName;
 use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::applying::{Changes, Stage};
 use howdah_core::cluster::command::BeginApply;
@@ -11,7 +12,6 @@ use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::progress::ProgressStep;
 use howdah_core::provision::Objects;
 use howdah_core::status::ClusterView;
-use howdah_core::{MemberName, level};
 use howdah_node::Seen;
 use howdah_postgres::provision::verifier;
 use howdah_rpc::control::ApplyRequest;
@@ -107,7 +107,6 @@ async fn follow(run: &Run, id: u64, mut events: EventReporter<'_>) -> Outcome {
 }
 
 impl Perform for Apply {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 

@@ -11,7 +11,7 @@ use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{self, BackupCommand, BackupConflict, Done, StoreTask};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::BackupFacts;
-use howdah_core::{ClusterState, Epoch, MemberName, Rejection, WallTime, level};
+use howdah_core::{ClusterState, Epoch, MemberName, Rejection, WallTime};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::{
@@ -231,7 +231,6 @@ impl BeginTask {
 }
 
 impl Perform for BeginTask {
-    const LEVEL: u32 = level::V0_2_0;
     type Done = BackupTask;
     type Error = OperationError;
 
@@ -241,7 +240,7 @@ impl Perform for BeginTask {
 
     async fn perform(self, run: &Run) -> Result<BackupTask, OperationError> {
         let Self { task, runner, epoch, destination } = self;
-        let store = run.node.state().store_for_log(&destination);
+        let store = Some(destination.clone());
         let id = run.node.state().backups.begun.saturating_add(1);
         let at = clock::wall();
         let begun = backup::Run { id, task, runner, epoch, at, slot: None, attempt: 0, store };
@@ -272,7 +271,6 @@ pub(super) async fn key(
 }
 
 impl Perform for BackupKeyRequest {
-    const LEVEL: u32 = level::V0_2_0;
     /// The key is needed most when the cluster is lost.
     const NEEDS_MAJORITY: bool = false;
     type Done = Success;

@@ -12,7 +12,7 @@ use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, MemberReport, MemberState};
 use howdah_core::text::Diagnostic;
-use howdah_core::{BootInstant, ClusterState, level, millis};
+use howdah_core::{BootInstant, ClusterState, millis};
 use howdah_node::{Seen, clock};
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::control::{DrillRequest, SwitchoverRequest};
@@ -144,7 +144,6 @@ async fn wait_for_return(run: &Run, former: &Term) -> Result<(), OperationError>
 }
 
 impl Perform for RunDrill {
-    const LEVEL: u32 = level::V0_3_0;
     type Done = Success;
     type Error = OperationError;
 

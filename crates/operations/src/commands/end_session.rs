@@ -1,9 +1,9 @@
 //! Ends a session that blocks others, or cancels its statement.
 
+use howdah_core::WallTime;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged};
 use howdah_core::status::{Blocker, ClusterView};
 use howdah_core::text::Diagnostic;
-use howdah_core::{WallTime, level};
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::convert::operation::TaskResult;
 
@@ -50,7 +50,6 @@ impl EndSession {
 }
 
 impl Perform for EndSession {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 

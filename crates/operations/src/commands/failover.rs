@@ -1,11 +1,11 @@
 //! Ends the epoch of the current leader, or changes the conditions of an open election.
 
+use howdah_core::MemberName;
 use howdah_core::cluster::command::Failover;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
-use howdah_core::{MemberName, level};
 use howdah_node::clock;
 use howdah_rpc::control::FailoverRequest;
 use howdah_rpc::convert::named;
@@ -29,7 +29,6 @@ pub(super) fn checks(
 }
 
 impl Perform for FailoverRequest {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = Success;
     type Error = OperationError;
 

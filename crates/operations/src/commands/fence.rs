@@ -1,10 +1,10 @@
 //! Stops PostgreSQL on one member and keeps it stopped, or lets it run again.
 
+use howdah_core::MemberName;
 use howdah_core::cluster::command::SetFence;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged, WaitingFor};
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, MemberState};
-use howdah_core::{MemberName, level};
 use howdah_node::clock;
 
 use crate::runner::{Outcome, Perform, Run};
@@ -24,7 +24,6 @@ impl Fence {
 }
 
 impl Perform for Fence {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = Success;
     type Error = OperationError;
 

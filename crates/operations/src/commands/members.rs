@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use howdah_core::MemberName;
 use howdah_core::cluster::command::{AdmitMember, BeginRemoval};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::status::ClusterView;
-use howdah_core::{MemberName, level};
 use howdah_node::{NodeHandle, Seen, clock};
 
 use super::leader_change::EventReporter;
@@ -18,7 +18,6 @@ const REMOVAL_LIMIT: Duration = Duration::from_secs(60);
 pub struct Add(pub MemberName);
 
 impl Perform for Add {
-    const LEVEL: u32 = level::V0_3_0;
     type Done = Success;
     type Error = OperationError;
 
@@ -54,7 +53,6 @@ impl Remove {
 }
 
 impl Perform for Remove {
-    const LEVEL: u32 = level::V0_3_0;
     type Done = Success;
     type Error = OperationError;
 

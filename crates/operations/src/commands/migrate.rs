@@ -8,7 +8,7 @@ use howdah_core::cluster::command::AdvanceMigration;
 use howdah_core::cluster::migration::{Migration, MigrationChange, MigrationStage};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::text::Diagnostic;
-use howdah_core::{WallTime, level, millis};
+use howdah_core::{WallTime, millis};
 use howdah_migration::{Assessment, Conninfo, Job};
 use howdah_node::NodeHandle;
 use howdah_rpc::control::migrate_request::Action;
@@ -174,7 +174,6 @@ impl Migrate {
 }
 
 impl Perform for Migrate {
-    const LEVEL: u32 = level::V0_6_0;
     type Done = MigrateResponse;
     type Error = OperationError;
 

@@ -2,7 +2,6 @@
 
 use howdah_core::cluster::command::RotateSecrets;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
-use howdah_core::level;
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
 use howdah_node::{clock, secrets};
@@ -11,7 +10,6 @@ use howdah_rpc::control::RotateSecretsRequest;
 use crate::runner::{Outcome, Perform, Run};
 
 impl Perform for RotateSecretsRequest {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = Success;
     type Error = OperationError;
 

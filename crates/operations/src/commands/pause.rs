@@ -2,7 +2,6 @@
 
 use howdah_core::cluster::command::SetPause;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged, WaitingFor};
-use howdah_core::level;
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
 use howdah_node::clock;
@@ -14,7 +13,6 @@ pub struct Pause {
 }
 
 impl Perform for Pause {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = Success;
     type Error = OperationError;
 

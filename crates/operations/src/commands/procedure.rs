@@ -3,7 +3,6 @@
 use howdah_core::cluster::activity::sequence::Sequence;
 use howdah_core::cluster::command::{BeginSequence, EndStep};
 use howdah_core::cluster::operation::{Operation, OperationError, Success, Unchanged};
-use howdah_core::level;
 use howdah_node::clock;
 use howdah_pki::Role;
 use howdah_rpc::access::Caller;
@@ -35,7 +34,6 @@ impl Begin {
 }
 
 impl Perform for Begin {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 
@@ -52,7 +50,6 @@ impl Perform for Begin {
 }
 
 impl Perform for CancelProcedureRequest {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 

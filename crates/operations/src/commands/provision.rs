@@ -1,7 +1,6 @@
 //! Creates or changes roles and databases on the leader, or lists them.
 
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
-use howdah_core::level;
 use howdah_core::provision::{ObjectChange, Objects};
 use howdah_rpc::control::{ObjectsResponse, ProvisionResponse};
 use howdah_rpc::error_reason::ErrorReason;
@@ -37,7 +36,6 @@ impl ForAudit<Success> for ProvisionResponse {
 }
 
 impl Perform for Provision {
-    const LEVEL: u32 = level::V0_3_0;
     type Done = ProvisionResponse;
     type Error = OperationError;
 

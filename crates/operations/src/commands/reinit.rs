@@ -9,7 +9,7 @@ use howdah_core::cluster::operation::{Operation, OperationError, Success, Waitin
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, CopyProgress, MemberState, MemberStatus};
 use howdah_core::text::Diagnostic;
-use howdah_core::{DataId, MemberName, Reason, level};
+use howdah_core::{DataId, MemberName, Reason};
 use howdah_node::Seen;
 use tokio::time::Instant;
 
@@ -25,7 +25,6 @@ pub struct Reinit {
 }
 
 impl Perform for Reinit {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = Success;
     type Error = OperationError;
 

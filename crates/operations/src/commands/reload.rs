@@ -1,7 +1,7 @@
 //! Makes one member read its configuration again.
 
+use howdah_core::MemberName;
 use howdah_core::cluster::operation::{Operation, OperationError, ReloadError, Reloaded, Success};
-use howdah_core::{MemberName, level};
 use howdah_rpc::control::ReloadRequest;
 use howdah_rpc::error_reason::ErrorReason;
 use tonic::Status;
@@ -9,7 +9,6 @@ use tonic::Status;
 use crate::runner::{ForAudit, Perform, Run};
 
 impl Perform for ReloadRequest {
-    const LEVEL: u32 = level::V0_1_0;
     const NEEDS_MAJORITY: bool = false;
     type Done = Reloaded;
     type Error = ReloadError;

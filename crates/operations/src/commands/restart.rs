@@ -6,7 +6,7 @@ use howdah_core::cluster::history::incident::Incident;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, MemberState, RestartConditions};
-use howdah_core::{Event, EventDetail, MemberName, level};
+use howdah_core::{Event, EventDetail, MemberName};
 use howdah_node::Seen;
 use howdah_rpc::control::RestartRequest;
 
@@ -14,7 +14,6 @@ use super::leader_change::EventReporter;
 use crate::runner::{Outcome, Perform, Run};
 
 impl Perform for RestartRequest {
-    const LEVEL: u32 = level::V0_1_0;
     const NEEDS_MAJORITY: bool = false;
     type Done = Success;
     type Error = OperationError;

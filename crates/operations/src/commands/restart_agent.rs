@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use howdah_core::MemberName;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::status::{ClusterView, MemberStatus};
-use howdah_core::{MemberName, level};
 use howdah_node::Seen;
 
 use crate::runner::{Outcome, Perform, Run};
@@ -14,7 +14,6 @@ const LIMIT: Duration = Duration::from_secs(60);
 pub(super) struct RestartAgent(pub MemberName);
 
 impl Perform for RestartAgent {
-    const LEVEL: u32 = level::V0_3_0;
     type Done = Success;
     type Error = OperationError;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use howdah_backup::plan::Request;
 use howdah_backup::worker::flush;
 use howdah_backup::worker::preview::{Preview, preview};
+use howdah_core::Lsn;
 use howdah_core::cluster::activity;
 use howdah_core::cluster::backup::{BackupCommand, BackupConflict, StoreTask, Target};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::standby_cluster::StandbyRefusal;
 use howdah_core::text::Diagnostic;
-use howdah_core::{Lsn, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::restore_request::Action;
@@ -120,7 +120,6 @@ fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {
 struct Cancel;
 
 impl Perform for Cancel {
-    const LEVEL: u32 = level::V0_2_0;
     type Done = Success;
     type Error = OperationError;
 

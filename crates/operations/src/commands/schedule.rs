@@ -5,7 +5,7 @@ use howdah_core::cluster::activity::schedule::{Scheduled, ScheduledPlan};
 use howdah_core::cluster::command::{Schedule, Unschedule};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::{ClusterView, RestartConditions};
-use howdah_core::{ClusterState, MemberName, Rejection, WallTime, level};
+use howdah_core::{ClusterState, MemberName, Rejection, WallTime};
 use howdah_node::clock;
 use howdah_rpc::control::{RestartRequest, schedule_request};
 use howdah_rpc::convert::named;
@@ -42,7 +42,6 @@ impl Add {
 }
 
 impl Perform for Add {
-    const LEVEL: u32 = level::V0_2_0;
     type Done = Success;
     type Error = OperationError;
 
@@ -109,7 +108,6 @@ impl Cancel {
 }
 
 impl Perform for Cancel {
-    const LEVEL: u32 = level::V0_2_0;
     type Done = Success;
     type Error = OperationError;
 

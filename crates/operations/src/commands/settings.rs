@@ -9,7 +9,7 @@ use howdah_core::cluster::command::ChangeSettings;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::status::ClusterView;
 use howdah_core::text::clip;
-use howdah_core::{ClusterState, MemberName, Rejection, Settings, level};
+use howdah_core::{ClusterState, MemberName, Rejection, Settings};
 use howdah_node::{NodeHandle, clock};
 use howdah_pki::Role;
 use howdah_rpc::access::Caller;
@@ -137,7 +137,6 @@ fn shown(Change { key, old, new, needs_restart }: Change) -> SettingChange {
 }
 
 impl Perform for EditConfigRequest {
-    const LEVEL: u32 = level::V0_2_0;
     type Done = EditConfigResponse;
     type Error = EditError;
 

@@ -7,7 +7,7 @@ use howdah_core::cluster::operation::{Operation, OperationError, Success, Waitin
 use howdah_core::cluster::standby_cluster::{Risk, StandbyRefusal};
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::ClusterView;
-use howdah_core::{MemberName, Reason, level};
+use howdah_core::{MemberName, Reason};
 use howdah_node::{Seen, clock};
 use howdah_rpc::control::PromoteRequest;
 
@@ -36,7 +36,6 @@ impl From<PromoteRequest> for Promote {
 }
 
 impl Perform for Promote {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 

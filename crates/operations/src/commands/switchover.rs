@@ -1,10 +1,10 @@
 //! Changes the leader without losing a write.
 
+use howdah_core::MemberName;
 use howdah_core::cluster::command::RequestSwitchover;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::progress::ProgressStep;
-use howdah_core::{MemberName, level};
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::control::SwitchoverRequest;
 use howdah_rpc::convert::named;
@@ -33,7 +33,6 @@ pub(crate) fn checks(
 }
 
 impl Perform for SwitchoverRequest {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = Success;
     type Error = OperationError;
 

@@ -2,7 +2,7 @@
 
 use howdah_core::cluster::command::{GrantToken, RevokeToken};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
-use howdah_core::{ClusterState, Token, TokenRole, WallTime, level};
+use howdah_core::{ClusterState, Token, TokenRole, WallTime};
 use howdah_node::clock;
 use howdah_pki::{Identity, token};
 use howdah_rpc::control::{
@@ -47,7 +47,6 @@ fn invalid(text: String) -> TokenError {
 }
 
 impl Perform for CreateTokenRequest {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = CreateTokenResponse;
     type Error = TokenError;
 
@@ -82,7 +81,6 @@ pub(super) fn check_name(name: &str) -> Result<(), Status> {
 }
 
 impl Perform for RevokeTokenRequest {
-    const LEVEL: u32 = level::V0_1_0;
     type Done = Success;
     type Error = TokenError;
 

@@ -2,7 +2,6 @@
 
 use howdah_core::cluster::command::RevokeViewer;
 use howdah_core::cluster::operation::{Operation, Success};
-use howdah_core::level;
 use howdah_node::NodeHandle;
 use howdah_pki::{Identity, Role};
 use howdah_rpc::access::Caller;
@@ -13,7 +12,6 @@ use super::tokens::TokenError;
 use crate::runner::{Perform, Run};
 
 impl Perform for RevokeViewerRequest {
-    const LEVEL: u32 = level::V0_5_0;
     type Done = Success;
     type Error = TokenError;
 

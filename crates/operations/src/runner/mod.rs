@@ -1,7 +1,7 @@
 //! Carries out the operations that operators request, over gRPC, over REST, or by a schedule.
 //!
 //! The server has checked the caller's role. The runner then does the same for every operation: it begins the entry in
-//! the audit log, checks the feature level and the preconditions, performs the operation, and records the result. The
+//! the audit log, checks the preconditions, performs the operation, and records the result. The
 //! entry comes first, so that the audit log also shows what was refused.
 //!
 //! An operation proposes a command or asks a member, and then follows the log and the members' status. The control loops
@@ -17,7 +17,7 @@ use futures::FutureExt as _;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
 use howdah_core::progress::{Ending, Progress, ProgressStep};
 use howdah_core::status::ClusterView;
-use howdah_core::{Audit, Command, level};
+use howdah_core::{Audit, Command};
 use howdah_node::{NodeHandle, Proposer, Seen, clock};
 use howdah_rpc::access::Caller;
 use tokio::sync::mpsc;
@@ -27,8 +27,6 @@ const MAX_UNREAD_STEPS: usize = 256;
 
 /// An operation, with the arguments of its request.
 pub trait Perform: Sized + Send + Sync + 'static {
-    /// The feature level that all members must have: that of the release that has introduced the operation.
-    const LEVEL: u32;
     /// Only an operation that one member carries out alone also works without a majority.
     const NEEDS_MAJORITY: bool = true;
 
@@ -138,17 +136,16 @@ impl Run {
         &self,
         entry: &mut audit::Entry,
         operation: Option<Operation>,
-        required_level: u32,
+
         needs_majority: bool,
     ) -> Result<(), OperationError> {
-        // Older members could not decode the entry of a newer operation.
-        let known = self.node.state().feature_level.max(level::V0_2_0);
-        if let Some(recorded) = operation.clone().filter(|_| required_level <= known) {
-            entry.begin(&self.node, &self.caller, recorded, needs_majority).await?;
-        }
-        // The level is 0 until the first member has reported its own.
-        if required_level > self.node.state().feature_level.max(level::V0_1_0) {
+        // Only a recovery, which has no entry here, and the restart of an agent can lead out of this state.
+        let is_way_out = matches!(operation, None | Some(Operation::RestartAgent { .. }));
+        if self.node.state().is_too_old() && !is_way_out {
             return Err(OperationError::MembersTooOld);
+        }
+        if let Some(recorded) = operation.clone() {
+            entry.begin(&self.node, &self.caller, recorded, needs_majority).await?;
         }
         operation
             .and_then(|operation| operation.needs())
@@ -167,7 +164,7 @@ impl Run {
     async fn execute<P: Perform>(&self, operation: P) -> (Result<P::Done, P::Error>, audit::Entry) {
         let mut entry = audit::Entry::default();
         let steps = async {
-            self.admit(&mut entry, operation.for_audit(), P::LEVEL, P::NEEDS_MAJORITY).await?;
+            self.admit(&mut entry, operation.for_audit(), P::NEEDS_MAJORITY).await?;
             self.node.with_view(|view| operation.check(view))?;
             Box::pin(operation.perform(self)).await
         };

@@ -9,11 +9,9 @@ use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Scheduled, Schedule
 use howdah_core::cluster::activity::sequence::{
     Sequence, SequenceKind, SequenceStep, SequenceTask,
 };
-use howdah_core::level::V0_4_0;
-use howdah_core::status::{ClusterView, MemberReport, RestartConditions, RestartOrder};
+use howdah_core::status::{ClusterView, RestartConditions, RestartOrder};
 use howdah_core::{MemberName, Operation, OperationError};
 use howdah_node::NodeHandle;
-use howdah_rpc::control::RestartRequest;
 
 use super::{Skipped, perform, report_failure};
 use crate::commands::procedure::Begin;
@@ -70,11 +68,7 @@ pub(super) async fn run(node: &Arc<NodeHandle>, entries: &[Scheduled]) {
         return;
     }
     let sequence = Sequence::after(state.sequence.as_ref(), SequenceKind::ScheduledRestart, steps);
-    let stopped = match state.feature_level >= V0_4_0 {
-        true => run_in_cluster(node, &sequence).await,
-        false => run_in_this_agent(node, &sequence).await,
-    };
-    let Some((index, awaited)) = stopped else { return };
+    let Some((index, awaited)) = run_in_cluster(node, &sequence).await else { return };
     for member in sequence.restarts_after(index) {
         skip(node, member, awaited.clone()).await;
     }
@@ -109,36 +103,4 @@ async fn run_in_cluster(
         Some(Err(OperationError::AwaitedRestart(other))) => Some((index, other.clone())),
         _ => Some((index, ended.steps[index].member.clone())),
     }
-}
-
-/// Like [`run_in_cluster`], for a cluster with members before version 0.4.0. The restarts end with this agent.
-async fn run_in_this_agent(
-    node: &Arc<NodeHandle>,
-    sequence: &Sequence,
-) -> Option<(usize, MemberName)> {
-    for (index, SequenceStep { member, task, .. }) in sequence.steps.iter().enumerate() {
-        let SequenceTask::RestartPostgres { timeout_ms, .. } = *task else {
-            let written = node.with_view(|view| view.leader_lsn());
-            let replayed = |view: &ClusterView<'_>| {
-                let standby = view.recent_status(member).filter(|status| status.is_standby());
-                standby.is_none_or(|status| status.replay_lsn >= written).then_some(())
-            };
-            node.wait_until(WAIT_LIMIT, replayed).await;
-            continue;
-        };
-        let is_due =
-            |view: &ClusterView<'_>| view.restarting_member(member).is_none().then_some(());
-        node.wait_until(WAIT_LIMIT, is_due).await;
-        if let Some(other) = node.with_view(|view| view.restarting_member(member)) {
-            skip(node, member, other.clone()).await;
-            return Some((index, other));
-        }
-        let can_restart =
-            node.report().member(member.as_str()).is_some_and(MemberReport::can_restart);
-        let request = RestartRequest { member: member.0.clone(), timeout_ms, ..Default::default() };
-        if !perform(node, request).await && can_restart {
-            return Some((index, member.clone()));
-        }
-    }
-    None
 }

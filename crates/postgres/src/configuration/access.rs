@@ -103,9 +103,7 @@ impl Configuration {
             .0,
             connection_options: config.postgresql.authentication.connection_options.clone(),
             syncs_slots,
-            // An agent of version 0.2.0 would connect without TLS.
-            requires_tls: state.feature_level >= howdah_core::level::V0_3_0
-                && tls::is_required(&config.postgresql.authentication.connection_options),
+            requires_tls: tls::is_required(&config.postgresql.authentication.connection_options),
             awaited_slots: None,
             is_awaited: false,
             standby_silence_s: self.context.timings().standby_silence.as_secs(),

@@ -92,11 +92,7 @@ impl Slots {
     ) -> Result<(), SessionError> {
         let state = self.context.state();
         let Some(leader) = state.followable() else { return Ok(()) };
-        // A leader of version 0.2.0 reports only the positions.
-        let of_leader = self.context.cluster.copied_slots(&leader.holder);
-        let of_leader = of_leader
-            .or_else(|| Some(self.leaders_slots(probe)?.into_keys().collect()))
-            .unwrap_or_default();
+        let of_leader = self.context.cluster.copied_slots(&leader.holder).unwrap_or_default();
         let is_in_the_way = |slot: &&Slot| {
             let is_same = slot.failover || state.settings.slots.contains_key(&slot.name);
             !slot.physical && !slot.synced && is_same && of_leader.contains(&slot.name)

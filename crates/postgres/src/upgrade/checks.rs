@@ -50,8 +50,7 @@ pub struct Findings {
     pub obstacles: Vec<String>,
     /// For each database, the extensions of which the new version has a newer one.
     pub updates: BTreeMap<String, Vec<String>>,
-    /// See [`format_of`]. It is empty if the member runs version 0.4.0.
-    #[serde(default)]
+    /// See [`format_of`].
     pub format: BTreeMap<String, String>,
     pub data_bytes: u64,
     /// On the volume of the data directory.

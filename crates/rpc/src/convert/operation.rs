@@ -37,17 +37,17 @@ impl From<Progress> for control::Progress {
     }
 }
 
-/// The checks that clients look for: each with its code, and with the name by which members before version 0.6.0 identify it.
-const COSTS: [(Precondition, &str, &str); 9] = [
-    (Precondition::LogicalSlots, "logical_slots", "logical slots"),
-    (Precondition::SlotCopies, "slot_copies", "copies of logical slots"),
-    (Precondition::PhysicalSlots, "physical_slots", "physical slots"),
-    (Precondition::UnloggedTables, "unlogged_tables", "unlogged tables"),
-    (Precondition::Pause, "pause", "expected pause"),
-    (Precondition::RunningWork, "running_work", "work in progress"),
-    (Precondition::Fitness, "fitness", "fitness to lead"),
-    (Precondition::SameSettings, "settings", "settings"),
-    (Precondition::Failback, "failback", "failback"),
+/// The checks that clients look for, each with its code.
+const COSTS: [(Precondition, &str); 9] = [
+    (Precondition::LogicalSlots, "logical_slots"),
+    (Precondition::SlotCopies, "slot_copies"),
+    (Precondition::PhysicalSlots, "physical_slots"),
+    (Precondition::UnloggedTables, "unlogged_tables"),
+    (Precondition::Pause, "pause"),
+    (Precondition::RunningWork, "running_work"),
+    (Precondition::Fitness, "fitness"),
+    (Precondition::SameSettings, "settings"),
+    (Precondition::Failback, "failback"),
 ];
 
 impl From<&Check> for control::Check {
@@ -57,7 +57,7 @@ impl From<&Check> for control::Check {
             name: check.precondition.to_string(),
             met: check.unmet.is_none(),
             detail: check.found.to_string(),
-            code: code.map_or_else(String::new, |(_, code, _)| (*code).to_owned()),
+            code: code.map_or_else(String::new, |(_, code)| (*code).to_owned()),
         }
     }
 }
@@ -65,10 +65,7 @@ impl From<&Check> for control::Check {
 impl control::Check {
     /// The cost of a change of leader that this check states, if any.
     pub fn cost(&self) -> Option<Precondition> {
-        let is_meant = |(_, code, name): &&(Precondition, &str, &str)| {
-            if self.code.is_empty() { self.name == *name } else { self.code == *code }
-        };
-        COSTS.iter().find(is_meant).map(|(precondition, ..)| *precondition)
+        COSTS.iter().find(|(_, code)| self.code == *code).map(|(precondition, ..)| *precondition)
     }
 }
 
@@ -104,7 +101,6 @@ fn encode_refusal(refusal: Option<LocalRefusal>) -> Vec<u8> {
     refusal.and_then(|reason| serde_json::to_vec(&reason).ok()).unwrap_or_default()
 }
 
-/// Version 0.1.0 sends only a text, which is ignored.
 pub(crate) fn decode_refusal(json: &[u8]) -> OperationError {
     OperationError::RefusedByMember(
         serde_json::from_slice(json).unwrap_or(LocalRefusal::Unspecified),
@@ -113,13 +109,13 @@ pub(crate) fn decode_refusal(json: &[u8]) -> OperationError {
 
 impl From<Result<(), LocalRefusal>> for peer::ReinitResponse {
     fn from(answer: Result<(), LocalRefusal>) -> Self {
-        Self { accepted: answer.is_ok(), refusal: encode_refusal(answer.err()), ..Self::default() }
+        Self { accepted: answer.is_ok(), refusal: encode_refusal(answer.err()) }
     }
 }
 
 impl From<Result<(), LocalRefusal>> for peer::RestartResponse {
     fn from(answer: Result<(), LocalRefusal>) -> Self {
-        Self { accepted: answer.is_ok(), refusal: encode_refusal(answer.err()), ..Self::default() }
+        Self { accepted: answer.is_ok(), refusal: encode_refusal(answer.err()) }
     }
 }
 

@@ -6,9 +6,7 @@ use howdah_core::cluster::history::journal::Severity;
 use howdah_core::report::{
     AppliedLog, ClusterReport, Level, ProblemReport, ScheduledOperation, Summary,
 };
-use howdah_core::status::{
-    AgentFacts, CopyProgress, Lag, MemberFacts, MemberReport, ReplicationState, Reported, Voters,
-};
+use howdah_core::status::{CopyProgress, Lag, MemberReport, ReplicationState, Reported, Voters};
 use howdah_core::{Epoch, Lsn, MemberName, Timeline, WallTime};
 
 use super::facts::Received;
@@ -75,7 +73,7 @@ impl From<ClusterStatus> for ClusterReport {
         let names = |summary: &control::Summary| {
             summary.candidates.iter().cloned().map(MemberName).collect()
         };
-        let mut report = Self {
+        Self {
             problems: status.problems.into_iter().map(Into::into).collect(),
             candidates: status.summary.as_ref().map(names),
             left_behind: status.left_behind.into_iter().map(Reported::Text).collect(),
@@ -120,12 +118,7 @@ impl From<ClusterStatus> for ClusterReport {
             pause_wanted: status.pause_wanted,
             members: status.members.into_iter().map(MemberReport::from).collect(),
             witnesses: status.witnesses.into_iter().map(MemberReport::from).collect(),
-        };
-        // Members before version 0.4.0 send no list of problems.
-        if report.problems.is_empty() {
-            report.problems = report.diagnose();
         }
-        report
     }
 }
 
@@ -196,7 +189,7 @@ impl From<Member> for MemberReport {
         let progress =
             CopyProgress { percent: member.progress_percent, bytes: member.progress_bytes };
         Self {
-            facts: decode_facts(&member),
+            facts: Received::parse(&member.facts).unwrap_or_default().fields(),
             name: MemberName(member.name),
             host: member.host,
             control_address: member.control_address,
@@ -226,19 +219,6 @@ impl From<Member> for MemberReport {
             promise: Epoch(member.promise),
             pending_restart: decode_pending(member.pending_restart),
         }
-    }
-}
-
-/// Members before version 0.4.0 send only two of the facts, in fields of their own.
-fn decode_facts(member: &Member) -> MemberFacts {
-    if let Some(received) = Received::parse(&member.facts) {
-        return received.fields();
-    }
-    let agent = |version| AgentFacts { version, ..AgentFacts::default() };
-    MemberFacts {
-        agent: present(member.howdah_version.clone()).map(agent),
-        uses_member_certificate: member.uses_member_certificate,
-        ..MemberFacts::default()
     }
 }
 
@@ -276,6 +256,8 @@ impl From<LogResponse> for AppliedLog {
 
 #[cfg(test)]
 mod tests {
+    use howdah_core::status::{AgentFacts, MemberFacts};
+
     use super::*;
 
     fn full_member() -> Member {
@@ -322,15 +304,6 @@ mod tests {
             replication_state: "streaming".into(),
             upstream: "n2".into(),
         }
-    }
-
-    #[test]
-    fn version_0_3_0_sends_two_facts_in_fields_of_their_own() {
-        let member = MemberReport::from(Member { facts: Vec::new(), ..full_member() });
-        assert_eq!(
-            (member.howdah_version(), member.facts.uses_member_certificate),
-            (Some("0.3.0"), true)
-        );
     }
 
     /// No field has its default value, so that a field that a conversion forgets is noticed.

@@ -3,13 +3,9 @@
 use std::time::Duration;
 
 use howdah_core::cluster::peer::PeerData;
-use howdah_core::member::view::WaitingCommits;
-use howdah_core::status::{
-    CopyProgress, MemberStatus, ProxyReport, ReplicationState, Reported, WalSender,
-};
+use howdah_core::status::{CopyProgress, MemberStatus, ProxyReport, ReplicationState, WalSender};
 use howdah_core::{
-    DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Problem, Reason,
-    Timeline, WallTime,
+    DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline, WallTime,
 };
 
 use super::{decode_pending, encode_pending, facts, present, text_or_empty};
@@ -23,12 +19,11 @@ pub(crate) struct Part<'a> {
     pub lacks_lists: bool,
 }
 
-/// `with_texts` adds the facts as texts, for members of version 0.1.0, which can read only those.
-pub(crate) fn encode_status(status: &MemberStatus, with_texts: bool, part: Part<'_>) -> Status {
+pub(crate) fn encode_status(status: &MemberStatus, part: Part<'_>) -> Status {
     let senders = if part.lacks_lists { &[] } else { status.wal_senders.as_slice() };
     let waiting_commits = status.waiting_commits.as_ref();
     let waited_ms = waiting_commits.map_or(0, |(_, waited)| waited.as_millis());
-    let problems = status.problems.iter().filter(|_| with_texts);
+
     Status {
         member: status.member.0.clone(),
         node_id: status.node_id.0,
@@ -72,18 +67,16 @@ pub(crate) fn encode_status(status: &MemberStatus, with_texts: bool, part: Part<
         ancestors: status.history.iter().map(encode_ancestor).collect(),
         was_writable: status.was_writable,
         facts: facts::encode(status, part),
-        reason: text_or_empty(with_texts.then_some(&status.reason)),
-        troubles: problems.map(ToString::to_string).collect(),
-        writes_wait: text_or_empty(waiting_commits.filter(|_| with_texts).map(|(why, _)| why)),
     }
 }
 
 impl From<Status> for MemberStatus {
     fn from(status: Status) -> Self {
         let proxy = decode_proxy(&status);
-        let typed = facts::Received::parse(&status.facts);
-        let (reason, problems, waiting_commits) = decode_reported(&status, typed.as_ref());
-        let facts = typed.unwrap_or_default();
+        let facts = facts::Received::parse(&status.facts).unwrap_or_default();
+        let reason = facts::decode(&facts.get("reason")).unwrap_or_default();
+        let problems = facts.get::<Vec<_>>("problems").iter().filter_map(facts::decode).collect();
+        let waiting_commits = facts::decode(&facts.get("waiting_commits"));
         let waited = Duration::from_millis(status.writes_wait_ms);
         let progress =
             CopyProgress { percent: status.progress_percent, bytes: status.progress_bytes };
@@ -133,25 +126,6 @@ impl From<Status> for MemberStatus {
             receives: facts.get("receives"),
             readiness: facts.get("readiness"),
         }
-    }
-}
-
-/// Version 0.1.0 sends only texts.
-fn decode_reported(
-    status: &Status,
-    typed: Option<&facts::Received>,
-) -> (Reported<Reason>, Vec<Reported<Problem>>, Option<Reported<WaitingCommits>>) {
-    match typed {
-        Some(facts) => (
-            facts::decode(&facts.get("reason")).unwrap_or_default(),
-            facts.get::<Vec<_>>("problems").iter().filter_map(facts::decode).collect(),
-            facts::decode(&facts.get("waiting_commits")),
-        ),
-        None => (
-            Reported::Text(status.reason.clone()),
-            status.troubles.iter().cloned().map(Reported::Text).collect(),
-            present(status.writes_wait.clone()).map(Reported::Text),
-        ),
     }
 }
 
@@ -208,7 +182,7 @@ mod tests {
     use howdah_core::cluster::peer::{PeerFacts, Restart};
     use howdah_core::member::view::WaitingCommits;
     use howdah_core::status::{
-        BackupFacts, MemberFacts, MemberState, OpenOutage, PendingChange, Readiness,
+        BackupFacts, MemberFacts, MemberState, OpenOutage, PendingChange, Readiness, Reported,
     };
     use howdah_core::{Problem, Reason};
 
@@ -286,24 +260,8 @@ mod tests {
     #[test]
     fn status_arrives_unchanged() {
         for status in [full_status(), MemberStatus::default()] {
-            for with_texts in [false, true] {
-                assert_eq!(
-                    MemberStatus::from(encode_status(&status, with_texts, Part::default())),
-                    status
-                );
-            }
+            assert_eq!(MemberStatus::from(encode_status(&status, Part::default())), status);
         }
-    }
-
-    #[test]
-    fn version_0_1_0_exchanges_texts() {
-        assert_eq!(encode_status(&full_status(), false, Part::default()).reason, "");
-        let old =
-            Status { facts: Vec::new(), ..encode_status(&full_status(), true, Part::default()) };
-        let status = MemberStatus::from(old);
-        assert_eq!(status.reason, Reported::Text("running as the primary".into()));
-        assert_eq!(status.problems, [Reported::Text(Problem::NoSynchronousStandby.to_string())]);
-        assert!(status.waiting_commits.is_some_and(|(why, _)| why.to_string().ends_with("(n2)")));
     }
 
     #[test]

@@ -81,6 +81,7 @@ impl Cluster {
                     .ok_or("there is no source")?;
             }
             "undo" => sim.request_undo(),
+            "stored-level" => sim.lower_level(args.word().ok_or("a level is missing")?.parse()?),
             _ => {
                 let member = args.member()?;
                 if !sim.has_member(&member) {
@@ -191,6 +192,8 @@ fn command(
         "change-address" => sim.change_address(&member),
         "accept-address" => sim.accept_address(&member),
         "damage" => sim.damage(&member),
+        "age-guard" => sim.age_guard(&member),
+        "register" => sim.register(&member),
         "long-recovery" => {
             sim.set_recovery(&member, span(args.word().ok_or("a time is missing")?)?)
         }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use howdah_core::cluster::command::RequestSwitchover;
-use howdah_core::level::V0_4_0;
+
 use howdah_core::member::Random;
 use howdah_core::{Command, FEATURE_LEVEL, MemberName, Settings, WallTime};
 
@@ -45,9 +45,8 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 9] = [
+    pub const ALL: [Scenario; 8] = [
         Scenario::UpgradeFrom(FEATURE_LEVEL - 1),
-        Scenario::UpgradeFrom(V0_4_0),
         Scenario::FetchWal,
         Scenario::SiteSwitchover,
         Scenario::Switchover,

@@ -523,6 +523,7 @@ impl Sim {
             timings: Timings { switchover: self.timings.switchover, ..timings },
             members_expected: self.script.expected.max(self.machines.len()),
             is_stopped_side: self.is_stopped_side(),
+            has_old_guard: self.machines[name].guard.is_old,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::cluster::command::{FoundGroup, UpsertMember};
+use howdah_core::cluster::command::{RetireNode, UpsertMember};
 use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::Identity;
 use howdah_core::member::host::HostRequest;
@@ -13,6 +14,7 @@ use howdah_core::{
     ClusterId, Command, DataId, Decision, Epoch, HistoryEntry, MemberName, Position, Settings,
     Timeline, WallTime,
 };
+use howdah_core::{FEATURE_LEVEL, MemberRecord, NodeId, WallTime};
 
 use super::chance::Source;
 use super::machine::host::Disk;
@@ -78,7 +80,7 @@ pub(crate) struct Contents {
 impl Sim {
     /// A cluster of these members, for a script.
     pub(crate) fn scripted(settings: Settings, members: &[MemberName], expected: usize) -> Self {
-        Self::scripted_at_level(settings, members, expected, howdah_core::FEATURE_LEVEL)
+        Self::scripted_at_level(settings, members, expected, FEATURE_LEVEL)
     }
 
     pub(super) fn scripted_at_level(
@@ -228,6 +230,29 @@ impl Sim {
         } else if let Some(machine) = self.machines.get_mut(name) {
             machine.disk.next_timeline = Some(timeline);
         }
+    }
+
+    /// The guard counts as one of version 0.1.0. The member's next agent finds this.
+    pub(crate) fn age_guard(&mut self, name: &MemberName) {
+        if let Some(machine) = self.machines.get_mut(name) {
+            machine.guard.is_old = true;
+        }
+    }
+
+    /// Makes the state one that members of this feature level have stored. All machines must be down.
+    pub(crate) fn lower_level(&mut self, level: u32) {
+        let state = std::sync::Arc::make_mut(&mut self.state);
+        state.feature_level = level;
+        state.members.values_mut().for_each(|member| member.feature_level = level);
+        // The machines get a state only with an entry of the log.
+        self.commit(RetireNode { node_id: NodeId(0) }.into());
+    }
+
+    /// The member records that it runs this version.
+    pub(crate) fn register(&mut self, name: &MemberName) {
+        let member =
+            MemberRecord { feature_level: FEATURE_LEVEL, ..self.state.members[name].clone() };
+        self.commit(UpsertMember { name: name.clone(), member, at: WallTime(0) }.into());
     }
 
     /// Replaces the contents of the data directory. The machine must not be running.

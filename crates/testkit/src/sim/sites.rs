@@ -142,10 +142,7 @@ impl Sim {
         };
         self.sites.named.extend(named.map(|name| self.sites.of(name)));
         let state = self.state.clone();
-        // At the level of version 0.4.0, a standby cluster has no active site. A grant that a member has proposed at that level
-        // can also arrive after the level has risen.
         if let (Some(old), Some(new)) = (before.standby_leader(), state.standby_leader())
-            && self.rollout.first_level >= howdah_core::level::V0_5_0
             && self.sites.of(old) != self.sites.of(new)
         {
             self.fail(format!("{new} follows the source at a site that no operator has named"));

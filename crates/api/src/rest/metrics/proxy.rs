@@ -43,20 +43,13 @@ const PROXY_METRICS: [ProxyMetric; 13] = [
     ("sent_bytes_total", "counter", "Bytes to clients", |port| port.counts.down),
 ];
 
-/// The prefix of the proxy's metrics, and the label for the port.
-const PROXY_NAMES: (&str, &str) = ("howdah_proxy", "port");
-/// Aliases: the older prefix and label, which existing dashboards use.
-const PROXY_ALIASES: (&str, &str) = ("howdah_door", "door");
-
 /// The metrics of the proxy, with one sample for each port.
 pub(super) fn render(page: &mut Page<'_>, ports: &[ListenerStatus]) {
-    for (prefix, label) in [PROXY_NAMES, PROXY_ALIASES] {
-        for (name, kind, help, value) in PROXY_METRICS {
-            let metric = format!("{prefix}_{name}");
-            page.head(&metric, kind, help);
-            for port in ports {
-                page.sample(&metric, &[(label, port.kind.name())], value(port) as f64);
-            }
+    for (name, kind, help, value) in PROXY_METRICS {
+        let metric = format!("howdah_proxy_{name}");
+        page.head(&metric, kind, help);
+        for port in ports {
+            page.sample(&metric, &[("port", port.kind.name())], value(port) as f64);
         }
     }
 }
@@ -66,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proxy_metrics_are_also_exported_under_their_older_names() {
+    fn each_port_has_a_sample() {
         let port = ListenerStatus {
             kind: howdah_proxy::PortKind::Write,
             address: "127.0.0.1:5000".parse().unwrap(),
@@ -77,11 +70,7 @@ mod tests {
         };
         let mut page = Page { text: String::new(), scope: "demo", name: "n1" };
         render(&mut page, &[port]);
-        for sample in [
-            "howdah_proxy_connections{scope=\"demo\",name=\"n1\",port=\"read_write\"} 7\n",
-            "howdah_door_connections{scope=\"demo\",name=\"n1\",door=\"read_write\"} 7\n",
-        ] {
-            assert!(page.text.contains(sample), "{sample}: {}", page.text);
-        }
+        let sample = "howdah_proxy_connections{scope=\"demo\",name=\"n1\",port=\"read_write\"} 7\n";
+        assert!(page.text.contains(sample), "{}", page.text);
     }
 }

@@ -1,5 +1,5 @@
-//! The steps of `howdah apply`, with one request for each. This is for a cluster with members before version 0.4.0, and for
-//! changes that do not fit into the log. It ends with this program.
+//! The steps of `howdah apply`, with one request for each. This is for changes that do not fit into the log.
+//! It ends with this program.
 
 use std::time::Duration;
 

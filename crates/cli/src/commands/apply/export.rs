@@ -5,7 +5,6 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use howdah_config::desired::Desired;
-use howdah_core::level::V0_4_0;
 use howdah_rpc::control::{GetConfigRequest, ObjectsRequest};
 
 use crate::args::{Format, Global};
@@ -20,9 +19,7 @@ const HEAD: &str =
 pub(super) async fn run(global: &Global, file: Option<&Path>) -> Result<u8, Failure> {
     let endpoints = client::endpoints(global)?;
     let Reached { mut client, status, .. } = client::reach(&endpoints).await?;
-    if status.feature_level < V0_4_0 {
-        return Err(Failure::Refused(howdah_core::OperationError::MembersTooOld.to_string()));
-    }
+    client::require_supported(&status)?;
     let mut settings =
         document(&client.get_config(GetConfigRequest::default()).await?.into_inner().json)?;
     settings.as_object_mut().map(|keys| keys.remove("pause"));

@@ -2,7 +2,6 @@
 
 use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
 use howdah_core::cluster::tags::ZONE;
-use howdah_core::level::V0_4_0;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberRole};
 
@@ -63,31 +62,20 @@ fn refuse_similar(status: &ClusterReport, requested: &str) -> Result<(), Failure
     }
 }
 
-/// Refuses a member that would not get the requested site, or that would turn the user's own tag into sites.
-pub(super) fn check(
-    status: &ClusterReport,
-    name: &str,
-    requested: Option<&str>,
-) -> Result<(), Failure> {
-    let may_begin_sites = requested.is_some() || status.any_member(name).is_none();
-    let refusal = if !status.ignores_site_tag {
-        return requested.map_or(Ok(()), |site| refuse_similar(status, site));
-    } else if status.feature_level == V0_4_0 && may_begin_sites {
-        "while a member runs version 0.4.0, this change would turn its values into sites, between which no failover \
-         is automatic; first upgrade all members"
-    } else if requested.is_some() {
-        "--site would have no effect; first rename that tag in the file of each member, and run `howdah reload`"
-    } else {
-        return Ok(());
-    };
-    Err(Failure::Refused(format!(
-        "the members have a tag `site` from before version 0.4.0, which names no site: {refusal}"
-    )))
+/// Refuses a member that would not get the requested site.
+pub(super) fn check(status: &ClusterReport, requested: Option<&str>) -> Result<(), Failure> {
+    crate::client::require_supported(status)?;
+    let Some(site) = requested else { return Ok(()) };
+    if status.ignores_site_tag {
+        let text = "the members have a tag `site` from before version 0.4.0, which names no site: --site would have no effect; \
+                    first rename that tag in the file of each member, and run `howdah reload`";
+        return Err(Failure::Refused(text.to_owned()));
+    }
+    refuse_similar(status, site)
 }
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::level::V0_5_0;
 
     use super::*;
 
@@ -112,26 +100,14 @@ mod tests {
         for (site, is_accepted) in
             [("east", true), ("west", true), ("EAST", false), ("Main", false), ("east ", false)]
         {
-            assert_eq!(check(&two, "n3", Some(site)).is_ok(), is_accepted, "{site}");
+            assert_eq!(check(&two, Some(site)).is_ok(), is_accepted, "{site}");
         }
     }
 
     #[test]
-    fn the_users_own_tag_is_in_the_way_only_if_it_could_get_a_meaning() {
-        for (feature_level, name, site, is_accepted) in [
-            (V0_5_0, "n3", None, true),
-            (V0_5_0, "n3", Some("dr"), false),
-            (V0_4_0, "n3", None, false),
-            (V0_4_0, "n1", None, true),
-        ] {
-            let mut status = ClusterReport { feature_level, ..cluster(["east", "west"]) };
-            assert!(check(&status, name, site).is_ok());
-            status.ignores_site_tag = true;
-            assert_eq!(
-                check(&status, name, site).is_ok(),
-                is_accepted,
-                "{feature_level} {name} {site:?}"
-            );
-        }
+    fn the_users_own_tag_is_in_the_way_only_of_a_requested_site() {
+        let status = ClusterReport { ignores_site_tag: true, ..cluster(["east", "west"]) };
+        assert!(check(&status, None).is_ok());
+        assert!(check(&status, Some("dr")).is_err());
     }
 }

@@ -1,22 +1,21 @@
-//! Carries out the steps of a restart with one request each. This is for a single step, for a cluster without a majority,
-//! and for one with members before version 0.4.0. The remaining steps are left out if the client ends.
+//! Carries out the steps of a restart with one request each. This is for a single step, and for a cluster without a
+//! majority. The remaining steps are left out if the client ends.
 
 use std::time::Duration;
 
-use howdah_core::Lsn;
 use howdah_core::cluster::activity::sequence::{
     Sequence, SequenceKind, SequenceStep, SequenceTask,
 };
-use howdah_core::forecast::Precondition;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberState};
-use howdah_rpc::control::{MemberRequest, Progress, RestartRequest, SwitchoverRequest};
+use howdah_core::{Lsn, OperationError};
+use howdah_rpc::control::{MemberRequest, RestartRequest};
 
 use super::RestartArgs;
 use crate::args::Format;
 use crate::client::{self, Endpoints};
 use crate::commands::act::follow;
-use crate::commands::{procedure, switchover};
+use crate::commands::procedure;
 use crate::failure::{DONE, Failure, REFUSED};
 
 /// Time for a member to catch up, before the next one is restarted. It begins again while a member makes progress.
@@ -57,17 +56,10 @@ impl Client<'_> {
         let name = step.member.as_str();
         let leads = status.is_leader(step.member.as_str());
         let started_at = status.member(name).and_then(|member| member.started_at);
+        let no_majority = || Failure::Refused(OperationError::NoMajority.to_string());
         match step.task {
-            SequenceTask::HandOver if leads => {
-                self.wait_for_candidate("", "no standby has a copy of each logical slot").await?;
-                let code = switchover::to(self.format, self.endpoints, name, "").await?;
-                if code == DONE { self.wait_until_streaming(name, None).await } else { Ok(code) }
-            }
-            SequenceTask::TakeOver if !leads => {
-                let otherwise = format!("{name} cannot take over, or lacks a slot,");
-                self.wait_for_candidate(name, &otherwise).await?;
-                switchover::to(self.format, self.endpoints, "", name).await
-            }
+            SequenceTask::HandOver if leads => Err(no_majority()),
+            SequenceTask::TakeOver if !leads => Err(no_majority()),
 
             SequenceTask::CatchUp => self.wait_until_streaming(name, None).await,
             SequenceTask::Replay => {
@@ -130,23 +122,6 @@ impl Client<'_> {
             let has_caught_up =
                 |member: &MemberReport| member.gets_wal() && member.replay_lsn >= lsn;
             Ok(status.is_leader(name) || status.member(name).is_some_and(has_caught_up))
-        })
-        .await
-    }
-
-    /// Waits until a switchover would lose no logical slot. A named candidate must also meet all preconditions: in
-    /// synchronous mode, a standby that streams must still become synchronous.
-    async fn wait_for_candidate(&self, candidate: &str, otherwise: &str) -> Result<u8, Failure> {
-        let is_ready = |dry_run: Progress| {
-            let lacks_copy =
-                dry_run.checks.iter().any(|check| check.cost() == Some(Precondition::SlotCopies));
-            (dry_run.done || candidate.is_empty()) && !lacks_copy
-        };
-        self.wait_until(otherwise, async || {
-            let candidate = candidate.to_owned();
-            let request = SwitchoverRequest { candidate, dry_run: true, ..Default::default() };
-            let stream = client::reach(self.endpoints).await?.client.switchover(request).await?;
-            Ok(stream.into_inner().message().await?.is_some_and(is_ready))
         })
         .await
     }

@@ -9,7 +9,6 @@ use howdah_core::cluster::settings::BackupSettings;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::earlier_schedules::{as_0_4_0_reads, without_empty_entries};
 use crate::schema::reader::Section;
 
 const KEYS: [&str; 5] = ["schedule", "full_schedule", "drill", "time_zone", "retention_policy"];
@@ -54,7 +53,7 @@ impl Calendar {
         let is_readable = |(key, text): &(String, String)| {
             !SCHEDULES.contains(&key.as_str())
                 || text == NEVER
-                || Schedule::parse_strictly(text, &TimeZone::UTC).is_some()
+                || Schedule::parse(text, &TimeZone::UTC).is_some()
         };
         let readable = settings.0.clone().into_iter().filter(is_readable);
         let merged = || self.texts.clone().into_iter().chain(readable).collect();
@@ -79,11 +78,6 @@ impl Schedule {
     }
 
     fn parse(text: &str, zone: &TimeZone) -> Option<Self> {
-        Self::parse_strictly(text, zone)
-            .or_else(|| Self::parse_strictly(&as_0_4_0_reads(text), zone))
-    }
-
-    fn parse_strictly(text: &str, zone: &TimeZone) -> Option<Self> {
         let schedule = Self { cron: without_empty_entries(text).parse().ok()?, zone: zone.clone() };
         // A schedule such as February 30 never applies.
         schedule.next(WallTime(0)).map(|_| schedule)
@@ -105,6 +99,15 @@ impl Schedule {
                 .to_zoned_datetime(self.zone.clone()),
         )
     }
+}
+
+/// Corrects a list such as `1,15,`, whose meaning is clear.
+fn without_empty_entries(text: &str) -> String {
+    let tidy = |field: &str| {
+        let entries: Vec<_> = field.split(',').filter(|entry| !entry.is_empty()).collect();
+        if entries.is_empty() { field.to_owned() } else { entries.join(",") }
+    };
+    text.split_whitespace().map(tidy).collect::<Vec<_>>().join(" ")
 }
 
 fn wall(at: &jiff::ZonedDateTime) -> Option<WallTime> {
@@ -157,17 +160,7 @@ fn check(section: &Section<'_>, key: &str, text: &str) {
             (format!("invalid period `{text}`"), "write days, weeks or months, for example 30d")
         }
         "full_schedule" | "drill" if text == NEVER => return,
-        _ if Schedule::parse_strictly(text, &TimeZone::UTC).is_some() => return,
-        // A member must not stay down because of a schedule with which it has run before.
-        _ if Schedule::parse(text, &TimeZone::UTC).is_some() => {
-            let what =
-                format!("invalid schedule `{text}`, which is read as `{}`", as_0_4_0_reads(text));
-            return section.fail_check(
-                key,
-                what,
-                "write that, or the schedule that you have meant",
-            );
-        }
+        _ if Schedule::parse(text, &TimeZone::UTC).is_some() => return,
         _ => (
             format!("invalid schedule `{text}`"),
             "write MINUTE HOUR DAY MONTH WEEKDAY in quotes, for example '0 2 * * *'",

@@ -7,8 +7,6 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::command::ChangeSettings;
 use crate::cluster::{Audit, ClusterState, OperationError};
 use crate::ids::{MemberName, WallTime};
-use crate::level::Versioned;
-use crate::level::levels;
 use crate::provision::Objects;
 
 /// The changes that an operator has confirmed.
@@ -40,21 +38,15 @@ pub enum Stage {
     Ended(Result<(), OperationError>),
 }
 
-levels!(enum Stage {
-    V0_4_0: [Join, Settings, Objects, Removal, Restart, Restarting, Ended(result)],
-    V0_5_0: [Extensions],
-});
-
 impl Stage {
     /// The settings and the removals can need the new members. An extension can need a library that only a restart loads.
     pub const ORDER: [Self; 6] =
         [Self::Join, Self::Settings, Self::Objects, Self::Removal, Self::Restart, Self::Extensions];
 
-    /// The next stage that members of this feature level know.
-    pub fn successor(&self, level: u32) -> Self {
+    pub fn successor(&self) -> Self {
         let present = if matches!(self, Self::Restarting(_)) { &Self::Restart } else { self };
         let mut later = Self::ORDER.into_iter().skip_while(|stage| stage != present).skip(1);
-        later.find(|stage| stage.level() <= level).unwrap_or(Self::Ended(Ok(())))
+        later.next().unwrap_or(Self::Ended(Ok(())))
     }
 
     /// The part of the roles and databases that this stage creates.
@@ -84,8 +76,6 @@ pub struct Applying {
     /// When the stage began.
     pub progressed_at: WallTime,
 }
-
-levels!(struct Applying { audit, stage });
 
 impl ClusterState {
     /// The `howdah apply` that is in progress.

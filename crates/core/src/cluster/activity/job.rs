@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::level::levels;
-
 /// What the agent does with the local PostgreSQL. Only one job runs at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Job {
@@ -40,15 +38,6 @@ pub enum Job {
     /// Stop it, and add WAL that was fetched from another member.
     AddWal,
 }
-
-levels!(enum Job {
-    V0_2_0: [
-        Start, StartInPlace, Stop, Restart, Kill, Initdb, Promise, Promote, Follow, Rewind, Clone,
-        AdmitClients, Prepare, SwitchOver, Sync,
-    ],
-    V0_4_0: [Convert, Link, AddFiles, Swap, FindOld],
-    V0_5_0: [AddWal],
-});
 
 impl Job {
     pub fn is_of_upgrade(self) -> bool {

@@ -4,12 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Audit, ClusterState, Operation};
 use crate::ids::WallTime;
-use crate::level::V0_5_0;
 
 /// The name in the certificate of the Helm chart's Job.
 pub const CHART_USER: &str = "helm";
 
-/// Empty below feature level 5.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Requested {
@@ -43,10 +41,6 @@ fn time_of_change(audit: &Audit) -> Option<WallTime> {
 impl ClusterState {
     /// The time of the last request of the chart's Job, if it was to change the settings or to remove a member.
     pub fn last_change_by_chart(&self) -> Option<WallTime> {
-        if self.feature_level >= V0_5_0 {
-            return self.requested.by_chart_at;
-        }
-        // While a member runs version 0.4.0, the audit log is the only record.
-        time_of_change(self.audits.iter().rfind(|audit| audit.who.starts_with("admin helm "))?)
+        self.requested.by_chart_at
     }
 }

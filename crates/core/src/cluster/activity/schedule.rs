@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Operation;
 use crate::ids::{MemberName, WallTime};
-use crate::level::levels;
 
 /// An operation is left out if it cannot begin within this many milliseconds: its maintenance window may have ended.
 pub const MAX_DELAY_MS: u64 = 60_000;
@@ -20,8 +19,6 @@ pub struct Scheduled {
     pub plan: ScheduledPlan,
 }
 
-levels!(struct Scheduled { plan });
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScheduledPlan {
     Switchover {
@@ -35,10 +32,6 @@ pub enum ScheduledPlan {
         timeout_ms: u64,
     },
 }
-
-levels!(enum ScheduledPlan {
-    V0_2_0: [Switchover, Restart],
-});
 
 impl Scheduled {
     pub fn is_switchover(&self) -> bool {

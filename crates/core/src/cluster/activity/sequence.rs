@@ -6,7 +6,6 @@ use crate::cluster::activity::ActivityRequest;
 use crate::cluster::operation::{LocalRefusal, Operation, OperationError, Success, WaitingFor};
 use crate::cluster::{Audit, ClusterState};
 use crate::ids::{MemberName, WallTime};
-use crate::level::levels;
 
 /// `Ok(None)` if the step has only waited, or had nothing to do.
 pub type StepResult = Result<Option<Success>, OperationError>;
@@ -26,8 +25,6 @@ pub struct Sequence {
     pub audit: Option<Audit>,
 }
 
-levels!(struct Sequence { kind, steps, audit });
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SequenceStep {
     pub member: MemberName,
@@ -37,8 +34,6 @@ pub struct SequenceStep {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result: Option<StepResult>,
 }
-
-levels!(struct SequenceStep { task, result });
 
 /// What a member records before it acts, so that its next agent can tell whether the action has taken effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,10 +112,6 @@ pub enum SequenceKind {
     AgentRestart,
 }
 
-levels!(enum SequenceKind {
-    V0_4_0: [Restart, ScheduledRestart, RollingRestart, AgentRestart],
-});
-
 impl SequenceKind {
     pub fn request(self) -> ActivityRequest {
         if self == Self::AgentRestart {
@@ -163,10 +154,6 @@ pub enum SequenceTask {
     /// `was_ready`: the step lasts until the member is ready again.
     RestartAgent { was_ready: bool },
 }
-
-levels!(enum SequenceTask {
-    V0_4_0: [HandOver, TakeOver, CatchUp, Replay, RestartPostgres, RestartAgent],
-});
 
 impl SequenceTask {
     pub fn is_restart(&self) -> bool {

@@ -14,7 +14,6 @@ use std::collections::{BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline, WallTime};
-use crate::level::levels;
 use crate::text::Diagnostic;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,10 +132,6 @@ pub enum StoreTask {
     Discard,
 }
 
-levels!(enum StoreTask {
-    V0_2_0: [Backup, Verify, Expire, Drill, Restore(plan), Discard],
-});
-
 /// Stands for full and incremental backups where only the kind of a task matters.
 pub const BACKUP: StoreTask = StoreTask::Backup { full: true };
 
@@ -149,10 +144,6 @@ pub enum Target {
     Name(String),
     Latest,
 }
-
-levels!(enum Target {
-    V0_2_0: [Time, Lsn, Name, Latest],
-});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestorePlan {
@@ -167,8 +158,6 @@ pub struct RestorePlan {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_all_wal: bool,
 }
-
-levels!(struct RestorePlan { target });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
@@ -186,8 +175,6 @@ pub struct Run {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<String>,
 }
-
-levels!(struct Run { task });
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ended {
@@ -226,10 +213,6 @@ pub enum Done {
     },
     Discarded,
 }
-
-levels!(enum Done {
-    V0_2_0: [BackedUp, Verified, Expired, Drilled, Restored, Discarded],
-});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restoring {
@@ -328,16 +311,6 @@ pub enum BackupCommand {
     },
 }
 
-levels!(enum BackupCommand {
-    V0_2_0: [
-        SetKey, KeyExported, Open, Archived { how }, AskFlush, Flushed, Begin(run), End { result },
-        CancelRestore, DecideRestore, FinishRestore,
-    ],
-    V0_3_0: [Relocate],
-    V0_5_0: [Close, AvoidTimeline],
-    V0_6_0: [Checked, SetRetention],
-});
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ArchiveProgress {
     ByLeader,
@@ -346,10 +319,6 @@ pub enum ArchiveProgress {
     /// No member has the segments before `next`.
     Skipped,
 }
-
-levels!(enum ArchiveProgress {
-    V0_2_0: [ByLeader, LeaderLacks, Skipped],
-});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupConflict {
@@ -363,10 +332,6 @@ pub enum BackupConflict {
     /// See [`Restoring::is_decided`].
     RestoreDecided(MemberName),
 }
-
-levels!(enum BackupConflict {
-    V0_2_0: [NoArchive, Outdated, Busy(task), NotRunning, LeaseHeld, RestoreDecided],
-});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupProblem {

@@ -6,7 +6,6 @@ use super::wal::WalPath;
 use super::{Archive, Backups, Done, Ended, Run, StoreTask};
 use crate::cluster::ClusterState;
 use crate::ids::{Lsn, Position, Timeline};
-use crate::level::V0_5_0;
 
 /// A store that lacks more segments than this, compared with the other store, is catching up.
 const MAX_LAG_SEGMENTS: u64 = 64;
@@ -105,11 +104,6 @@ impl Run {
 }
 
 impl ClusterState {
-    /// How a command or a task names the store with this destination.
-    pub fn store_for_log(&self, destination: &str) -> Option<String> {
-        (self.feature_level >= V0_5_0).then(|| destination.to_owned())
-    }
-
     /// The first segment of the cluster's present history that this archive lacks.
     pub fn archived_in(&self, archive: &Archive) -> Position {
         let path = WalPath::current(&self.timelines, archive.segment_size);

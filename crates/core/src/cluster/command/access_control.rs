@@ -7,7 +7,6 @@ use crate::cluster::access_control::{TOKENS_MAX, Token};
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail, Secrets};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_1_0, V0_5_0, Versioned};
 
 /// Sets the first secrets; rejected if there are any.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,8 +15,6 @@ pub struct SetSecrets {
 }
 
 impl Apply for SetSecrets {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self { secrets } = self;
         if state.secrets.is_some() {
@@ -26,8 +23,6 @@ impl Apply for SetSecrets {
         state.secrets = Some(secrets);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
 }
@@ -41,8 +36,6 @@ pub struct RotateSecrets {
 }
 
 impl Apply for RotateSecrets {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { mut secrets, seen, at } = self;
         let known = state.secrets.as_ref().map_or(0, |known| known.version);
@@ -54,8 +47,6 @@ impl Apply for RotateSecrets {
         entry.record(state, at, &MemberName::default(), EventDetail::PasswordsReplaced);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
@@ -70,8 +61,6 @@ pub struct GrantToken {
 }
 
 impl Apply for GrantToken {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, token } = self;
         match state.tokens.get(&name) {
@@ -90,10 +79,6 @@ impl Apply for GrantToken {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {
-        &self.token.role
-    }
-
     fn stamp(&mut self, now: WallTime) {
         self.token.made = now;
     }
@@ -106,14 +91,10 @@ pub struct RevokeViewer {
 }
 
 impl Apply for RevokeViewer {
-    const LEVEL: u32 = V0_5_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         state.revoked_viewers.insert(self.name);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
 }
@@ -126,8 +107,6 @@ pub struct RevokeToken {
 }
 
 impl Apply for RevokeToken {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, at } = self;
         if state.tokens.remove(&name).is_none() {
@@ -137,8 +116,6 @@ impl Apply for RevokeToken {
         entry.record(state, at, &MemberName::default(), event);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

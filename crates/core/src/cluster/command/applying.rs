@@ -12,7 +12,6 @@ use crate::cluster::apply::Entry;
 use crate::cluster::command::Command;
 use crate::cluster::{Audit, ClusterState, OperationError};
 use crate::ids::WallTime;
-use crate::level::{V0_4_0, Versioned};
 
 /// The time limits of the stages do not run while the cluster is down. After this time, the operator no longer expects the
 /// next stage.
@@ -26,8 +25,6 @@ pub struct BeginApply {
 }
 
 impl Apply for BeginApply {
-    const LEVEL: u32 = V0_4_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(ActivityRequest::Apply)
     }
@@ -47,11 +44,6 @@ impl Apply for BeginApply {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {
-        let settings = self.changes.settings.as_ref().map(|change| &change.settings);
-        (&self.audit, (settings, &self.changes.objects))
-    }
-
     fn stamp(&mut self, now: WallTime) {
         self.audit.at = now;
     }
@@ -69,8 +61,6 @@ pub struct AdvanceApply {
 }
 
 impl Apply for AdvanceApply {
-    const LEVEL: u32 = V0_4_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, seen, mut next, sequence, at } = self;
         let running = state
@@ -107,10 +97,6 @@ impl Apply for AdvanceApply {
         }
         state.applying = Some(Applying { audit, changes, stage: next, progressed_at: at });
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        ((&self.seen, &self.next), &self.sequence)
     }
 
     fn stamp(&mut self, now: WallTime) {

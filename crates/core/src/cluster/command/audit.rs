@@ -10,10 +10,8 @@ use super::{Apply, Rejection};
 use crate::cluster::access_control::{AUDITS_KEPT, Audit};
 use crate::cluster::apply::Entry;
 use crate::cluster::earlier::Earlier;
-use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::{AuditEnd, ClusterState, EventDetail};
 use crate::ids::WallTime;
-use crate::level::{V0_1_0, V0_5_0, Versioned};
 
 /// An operator's command is about to be carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,23 +23,12 @@ pub struct BeginAudit {
 }
 
 impl Apply for BeginAudit {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         if !state.replays(Earlier::ForgetsRequests) {
             state.requested.note(&self.audit, self.is_of_chart);
         }
         begin(state, self.audit.clipped());
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.audit
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        self.audit.operation.convert_for(level);
-        self.is_of_chart &= level >= V0_5_0;
     }
 
     fn stamp(&mut self, now: WallTime) {
@@ -57,8 +44,6 @@ pub struct EndAudit {
 }
 
 impl Apply for EndAudit {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, end } = self;
         let known = state.audits.iter_mut().rev().find(|audit| audit.id == id);
@@ -77,14 +62,6 @@ impl Apply for EndAudit {
             EventDetail::OperationEnded { who, from, operation: audit.operation.clone(), end };
         entry.record(state, at, &through, event);
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.end
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        self.end.result.convert_for(level);
     }
 
     fn stamp(&mut self, now: WallTime) {

@@ -11,7 +11,6 @@ use crate::cluster::backup::{
 };
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_2_0, Versioned};
 use crate::text::{Diagnostic, clip};
 
 const RESULTS_KEPT: usize = 20;
@@ -19,8 +18,6 @@ const RESULTS_KEPT: usize = 20;
 const ENDED_BY_RESTORE: &str = "a restore has begun";
 
 impl Apply for BackupCommand {
-    const LEVEL: u32 = V0_2_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         let Self::Begin(run) = self else { return None };
         Some(ActivityRequest::for_task(&run.task))
@@ -87,10 +84,6 @@ impl Apply for BackupCommand {
             }
         }
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        self
     }
 
     fn stamp(&mut self, now: WallTime) {

@@ -9,7 +9,6 @@ use crate::cluster::history::event::{ChangeReason, EventDetail};
 use crate::cluster::lineage::in_order;
 use crate::cluster::{Bootstrap, ChangeKind, ClusterState, SyncState};
 use crate::ids::{HistoryEntry, Incarnation, MemberName, Position, Timeline, WallTime};
-use crate::level::{V0_1_0, Versioned};
 
 /// Lets one member create the cluster's first data, or contribute its own. In a standby cluster, it becomes the standby leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +21,6 @@ pub struct GrantBootstrap {
 }
 
 impl Apply for GrantBootstrap {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Bootstrap;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -54,8 +52,6 @@ impl Apply for GrantBootstrap {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -78,7 +74,6 @@ pub struct FinishBootstrap {
 }
 
 impl Apply for FinishBootstrap {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Bootstrap;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -108,8 +103,6 @@ impl Apply for FinishBootstrap {
         entry.record(state, at, &member, EventDetail::BootstrapFinished);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

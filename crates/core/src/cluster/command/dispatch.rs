@@ -4,13 +4,13 @@ use super::{Command, Rejection};
 use crate::cluster::ClusterState;
 use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::Entry;
+use crate::cluster::history::format1::Format1Text;
+use crate::cluster::operation::{AuditResult, Operation};
 use crate::ids::WallTime;
-use crate::level::{V0_1_0, Versioned};
+use crate::level::{FEATURE_LEVEL, PREVIOUS_LEVEL, is_released};
 
 /// A command of the replicated log.
 pub(super) trait Apply {
-    /// The level of the release that has introduced the command; see [`crate::level`].
-    const LEVEL: u32;
     /// Matters only for commands that `decide` proposes.
     const KIND: ProposalKind = ProposalKind::Other;
 
@@ -21,14 +21,6 @@ pub(super) trait Apply {
 
     /// Changes the state. If it returns an error, it must not have changed anything.
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection>;
-
-    /// The fields that are or contain an enum, whose variants can be newer than the command. Several fields are returned
-    /// as a pair; the body is empty if there is none.
-    fn contents(&self) -> impl Versioned;
-
-    /// Replaces contents that members of `level` cannot decode by an older form. If there is none, the command is
-    /// refused.
-    fn convert_for(&mut self, _level: u32) {}
 
     /// Sets the time at which the command is proposed, if it contains this time.
     fn stamp(&mut self, now: WallTime);
@@ -79,9 +71,6 @@ macro_rules! commands {
         })*
 
         impl Command {
-            /// Each command, and the level that has introduced it.
-            pub const VARIANT_LEVELS: &[(&str, u32)] =
-                &[$((stringify!($variant), <$command>::LEVEL),)*];
 
             pub fn name(&self) -> &'static str {
                 match self {
@@ -89,13 +78,6 @@ macro_rules! commands {
                 }
             }
 
-            /// The feature level from which members can decode this command, including its contents.
-            pub fn required_level(&self) -> u32 {
-                use $crate::level::Versioned;
-                match self {
-                    $(Self::$variant(command) => <$command>::LEVEL.max(command.contents().level()),)*
-                }
-            }
 
             /// Sets the command's wall-clock time, if it has one.
             #[must_use]
@@ -118,11 +100,6 @@ macro_rules! commands {
                 }
             }
 
-            fn convert_for(&mut self, level: u32) {
-                match self {
-                    $(Self::$variant(command) => command.convert_for(level),)*
-                }
-            }
 
             pub(super) fn apply(
                 self,
@@ -161,10 +138,42 @@ impl Command {
     /// # Errors
     /// `MembersTooOld` if there is no such form.
     pub fn for_level(mut self, cluster_level: u32) -> Result<Self, MembersTooOld> {
-        // The level is 0 until the first member has reported its own.
-        let level = cluster_level.max(V0_1_0);
-        self.convert_for(level);
-        let required = self.required_level();
-        if required > level { Err(MembersTooOld { required }) } else { Ok(self) }
+        if cluster_level >= FEATURE_LEVEL {
+            return Ok(self);
+        }
+        // The cluster has no member yet, or has older ones than this version can work with.
+        if cluster_level < PREVIOUS_LEVEL {
+            return match self.leads_to_level() {
+                true => Ok(self),
+                false => Err(MembersTooOld { required: PREVIOUS_LEVEL }),
+            };
+        }
+        self.audit_as_text_if_new();
+        if is_released(&self) { Ok(self) } else { Err(MembersTooOld { required: FEATURE_LEVEL }) }
+    }
+
+    /// Whether the command is needed to give the cluster its first level, or a higher one.
+    fn leads_to_level(&self) -> bool {
+        matches!(
+            self,
+            Self::FoundGroup(_)
+                | Self::RetireNode(_)
+                | Self::UpsertMember(_)
+                | Self::UpsertWitness(_)
+                | Self::RaiseLevel(_)
+        )
+    }
+
+    /// The audit log must be able to record each operation and each result.
+    fn audit_as_text_if_new(&mut self) {
+        match self {
+            Self::BeginAudit(begin) if !is_released(&begin.audit.operation) => {
+                begin.audit.operation = Operation::Format1(Format1Text::of(&begin.audit.operation));
+            }
+            Self::EndAudit(ended) if !is_released(&ended.end.result) => {
+                ended.end.result = AuditResult::Format1(Format1Text::of(&ended.end.result));
+            }
+            _ => {}
+        }
     }
 }

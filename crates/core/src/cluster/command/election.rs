@@ -15,7 +15,6 @@ use crate::cluster::{
     SyncState, Verdict,
 };
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::{V0_1_0, Versioned};
 
 /// Ends the epoch and starts an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +27,6 @@ pub struct OpenElection {
 }
 
 impl Apply for OpenElection {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::OpenElection;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -71,10 +69,6 @@ impl Apply for OpenElection {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {
-        &self.reason
-    }
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -97,7 +91,6 @@ pub struct CastBallot {
 }
 
 impl Apply for CastBallot {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Ballot;
 
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
@@ -121,14 +114,6 @@ impl Apply for CastBallot {
             entry.record(state, at, &member, EventDetail::BallotCast { position });
         }
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.ballot
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        self.ballot.convert_for(level);
     }
 
     fn stamp(&mut self, now: WallTime) {
@@ -182,14 +167,13 @@ pub struct CloseElection {
     /// Members without a ballot.
     #[serde(rename = "not_heard")]
     pub missing: Vec<MemberName>,
-    /// The winner that the proposer saw when it decided not to wait any longer. Feature level 3.
+    /// The winner that the proposer saw when it decided not to wait any longer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected: Option<MemberName>,
     pub at: WallTime,
 }
 
 impl Apply for CloseElection {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::CloseElection;
 
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
@@ -238,8 +222,6 @@ impl Apply for CloseElection {
         entry.record(state, at, &winner, EventDetail::LeaderElected { opened, choice });
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
@@ -357,8 +339,6 @@ pub struct Failover {
 }
 
 impl Apply for Failover {
-    const LEVEL: u32 = V0_1_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(ActivityRequest::Failover)
     }
@@ -428,8 +408,6 @@ impl Apply for Failover {
         entry.record(state, at, &candidate, event);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

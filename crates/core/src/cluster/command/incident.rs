@@ -7,7 +7,6 @@ use crate::cluster::apply::Entry;
 use crate::cluster::history::incident::Incident;
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_2_0, Versioned};
 
 /// Records an event of a member's PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,8 +18,6 @@ pub struct RecordIncident {
 }
 
 impl Apply for RecordIncident {
-    const LEVEL: u32 = V0_2_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, incident, at } = self;
         if !state.members.contains_key(&member) {
@@ -28,10 +25,6 @@ impl Apply for RecordIncident {
         }
         entry.record(state, at, &member, EventDetail::Incident(incident.clipped()));
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.incident
     }
 
     fn stamp(&mut self, _: WallTime) {}

@@ -10,7 +10,6 @@ use crate::cluster::history::journal::{Drill, Outage, OutageCause, OutageLoss, T
 use crate::cluster::upgrade::UpgradeEvent;
 use crate::cluster::{Change, ChangeKind, ClusterState, EventKind, OpenReason};
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::{V0_3_0, V0_4_0, Versioned};
 
 /// Of more steps, the first and the last ones are kept.
 const MAX_STEPS: usize = 12;
@@ -31,8 +30,6 @@ pub struct RecordOutage {
 }
 
 impl Apply for RecordOutage {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { began, duration_ms, is_estimate, cause, from, to } = self;
         let is_repeated =
@@ -71,16 +68,6 @@ impl Apply for RecordOutage {
         );
         state.journal.edit().add_outage(outage);
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.cause
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        if self.cause == OutageCause::Suspended && level < V0_4_0 {
-            self.cause = OutageCause::ServerHung;
-        }
     }
 
     fn stamp(&mut self, _: WallTime) {}
@@ -196,8 +183,6 @@ fn cause_in_log(outage: &Outage, changes: &[&Change]) -> Option<OutageCause> {
 pub struct RecordDrill(pub Drill);
 
 impl Apply for RecordDrill {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self(drill) = self;
         if !state.journal.drills.contains(&drill) {
@@ -207,10 +192,6 @@ impl Apply for RecordDrill {
             append(&mut state.journal.edit().drills, drill, |drill| drill.began);
         }
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.0
     }
 
     fn stamp(&mut self, _: WallTime) {}
@@ -226,8 +207,6 @@ pub struct RecordPresence {
 }
 
 impl Apply for RecordPresence {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, is_present, at } = self;
         if state.any_member(&member).is_none() {
@@ -241,8 +220,6 @@ impl Apply for RecordPresence {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
 }

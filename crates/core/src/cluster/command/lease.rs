@@ -7,11 +7,9 @@ use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::earlier::Earlier;
 use crate::cluster::election::support::{Support, Terms};
 use crate::cluster::history::event::{EventDetail, ReleaseReason};
-use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::record::is_zero;
 use crate::cluster::{ClusterState, LeaseState, LogPosition};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Nonce, Timeline, WallTime};
-use crate::level::{V0_1_0, V0_3_0, V0_4_0, Versioned};
 use crate::safety_rules::safety_rules;
 
 /// The holder renews its lease.
@@ -42,8 +40,6 @@ pub struct Renew {
 }
 
 impl Apply for Renew {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self {
             epoch,
@@ -96,14 +92,6 @@ impl Apply for Renew {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
-    fn convert_for(&mut self, level: u32) {
-        self.acknowledged.take_if(|_| level < V0_3_0);
-        self.support.take_if(|_| level < V0_3_0);
-        self.at.take_if(|_| level < V0_4_0);
-    }
-
     fn stamp(&mut self, now: WallTime) {
         self.at = Some(now);
     }
@@ -125,7 +113,6 @@ pub struct Release {
 }
 
 impl Apply for Release {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Release;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -156,14 +143,6 @@ impl Apply for Release {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {
-        &self.reason
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        self.reason.convert_for(level);
-    }
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -185,7 +164,6 @@ pub struct RecordTimeline {
 }
 
 impl Apply for RecordTimeline {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Timeline;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -215,8 +193,6 @@ impl Apply for RecordTimeline {
         entry.record(state, at, &holder, EventDetail::TimelineStarted { timeline, fork });
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

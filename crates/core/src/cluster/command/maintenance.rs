@@ -10,7 +10,6 @@ use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail, LeaseState};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_1_0, Versioned};
 
 /// Requests the start or the end of maintenance mode. While the lease is held, the holder's next renewal
 /// carries this out.
@@ -21,8 +20,6 @@ pub struct SetPause {
 }
 
 impl Apply for SetPause {
-    const LEVEL: u32 = V0_1_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(if self.paused { ActivityRequest::Pause } else { ActivityRequest::Resume })
     }
@@ -47,8 +44,6 @@ impl Apply for SetPause {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -63,8 +58,6 @@ pub struct SetFence {
 }
 
 impl Apply for SetFence {
-    const LEVEL: u32 = V0_1_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(ActivityRequest::Fence)
     }
@@ -84,8 +77,6 @@ impl Apply for SetFence {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

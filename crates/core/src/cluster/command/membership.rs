@@ -7,7 +7,6 @@ use crate::cluster::apply::Entry;
 use crate::cluster::earlier::Earlier;
 use crate::cluster::{ClusterState, EventDetail, MemberRecord, Settings};
 use crate::ids::{ClusterId, MemberName, NodeId, WallTime};
-use crate::level::{V0_1_0, V0_3_0, V0_4_0, Versioned};
 
 /// First command of a Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,8 +17,6 @@ pub struct FoundGroup {
 }
 
 impl Apply for FoundGroup {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self { cluster_id, scope, settings } = self;
         if state.cluster_id != ClusterId(0) {
@@ -31,9 +28,6 @@ impl Apply for FoundGroup {
         Ok(())
     }
 
-    /// The settings do not count: the cluster has no level yet, and begins with that of its first member.
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, _: WallTime) {}
 }
 
@@ -44,14 +38,10 @@ pub struct RetireNode {
 }
 
 impl Apply for RetireNode {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         state.tombstones.insert(self.node_id);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
 }
@@ -64,14 +54,10 @@ pub struct Overrule {
 }
 
 impl Apply for Overrule {
-    const LEVEL: u32 = V0_4_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         state.overruled.insert(self.group, self.at);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
@@ -87,8 +73,6 @@ pub struct UpsertMember {
 }
 
 impl Apply for UpsertMember {
-    const LEVEL: u32 = V0_1_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, mut member, at } = self;
         check_record(state, &name, &member)?;
@@ -126,8 +110,6 @@ impl Apply for UpsertMember {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -142,8 +124,6 @@ pub struct UpsertWitness {
 }
 
 impl Apply for UpsertWitness {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { name, member, at } = self;
         check_record(state, &name, &member)?;
@@ -163,10 +143,44 @@ impl Apply for UpsertWitness {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
+    }
+}
+
+/// Gives the cluster this feature level although older members have not returned. They can then return only with a newer
+/// version, because an older one ends at this entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseLevel {
+    pub level: u32,
+}
+
+impl RaiseLevel {
+    /// A voter of an older version, if the group would have no majority without such voters.
+    pub fn indispensable<'a>(&self, state: &'a ClusterState) -> Option<&'a MemberName> {
+        // Until the log has recorded the voters, each member votes.
+        let recorded = &state.membership.voters;
+        let voters =
+            state.all_members().filter(|(name, _)| recorded.is_empty() || recorded.contains(*name));
+        let (new, old): (Vec<_>, Vec<_>) =
+            voters.partition(|(_, member)| member.feature_level >= self.level);
+        if new.len() > old.len() { None } else { old.first().map(|(name, _)| *name) }
+    }
+}
+
+impl Apply for RaiseLevel {
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        if let Some(member) = self.indispensable(state) {
+            return Err(Rejection::TooOld { member: member.clone(), required: self.level });
+        }
+        state.raise_level_to(self.level);
+        Ok(())
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+
+    fn brief(&self) -> String {
+        "raise-level".to_owned()
     }
 }
 

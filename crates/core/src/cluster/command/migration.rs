@@ -8,7 +8,6 @@ use crate::cluster::activity::ActivityRequest;
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::migration::{Migration, MigrationChange};
 use crate::ids::{Epoch, WallTime};
-use crate::level::{V0_6_0, Versioned};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdvanceMigration {
@@ -22,8 +21,6 @@ pub struct AdvanceMigration {
 }
 
 impl Apply for AdvanceMigration {
-    const LEVEL: u32 = V0_6_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         matches!(self.change, MigrationChange::Begin { .. }).then_some(ActivityRequest::Migrate)
     }
@@ -56,8 +53,6 @@ impl Apply for AdvanceMigration {
         state.migrations.insert(database, migration);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

@@ -118,4 +118,5 @@ commands! {
     AdvanceUpgrade(AdvanceUpgrade),
     AdvancePromotion(AdvancePromotion),
     AdvanceMigration(AdvanceMigration),
+    RaiseLevel(RaiseLevel),
 }

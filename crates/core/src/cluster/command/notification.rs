@@ -7,7 +7,6 @@ use crate::cluster::ClusterState;
 use crate::cluster::apply::Entry;
 use crate::cluster::history::journal::NotifiedProblem;
 use crate::ids::WallTime;
-use crate::level::{V0_4_0, Versioned};
 
 /// The beginning or the end of a problem was sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,8 +28,6 @@ impl RecordNotification {
 }
 
 impl Apply for RecordNotification {
-    const LEVEL: u32 = V0_4_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         if !self.is_known(state) {
             let notified = &mut state.journal.edit().notified;
@@ -41,8 +38,6 @@ impl Apply for RecordNotification {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
 }

@@ -9,7 +9,6 @@ use crate::cluster::history::format1::Format1Text;
 use crate::cluster::lineage::{HistoryConflict, LogPosition};
 use crate::cluster::{Ineligible, LeaseState};
 use crate::ids::{Epoch, Incarnation, Lsn, MemberName, NodeId, Timeline};
-use crate::level::levels;
 
 /// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,30 +136,6 @@ pub enum Rejection {
     },
 }
 
-levels!(enum Rejection {
-    V0_1_0: [
-        AlreadyFounded, SecretsSet, OtherSecrets, TokenThere, UnknownToken, TooManyTokens,
-        NoSuchAudit, Retired, Stale, LeaseState(state), OtherIncarnation, Evicted, Paused,
-        CounterExhausted(counter), OtherHolder, NoElection, ElectionOpen, NoneEligible(candidates),
-        OtherGeneration, BarrierPending, NoBarrier, InvalidQuorum(quorum), OtherTimeline,
-        History(conflict), Bootstrap(conflict), UnknownMember, NotEligible { why },
-        SwitchoverPending, NoSwitchover, Behind,
-    ],
-    V0_2_0: [
-        OtherSettings, InvalidTimings, Backup(conflict), AlreadyScheduled, NotScheduled, TooOld,
-        PositionNotReached { why }, VotesMissing,
-    ],
-    V0_3_0: [
-        LeaderMissing, AcknowledgedMissing, SurvivorsMissing, OtherWinner, StillNeeded, OtherKind,
-    ],
-    V0_4_0: [
-        SequenceRunning(kind), SequenceChanged, Upgrade(conflict), MustKeepSite,
-        SurvivorsWithoutData,
-    ],
-    V0_5_0: [NeedsPrimary, Applying, Leaving],
-    V0_6_0: [Migrating, MigrationChanged],
-});
-
 impl std::error::Error for Rejection {}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,11 +148,6 @@ pub enum Counter {
     Format1(Format1Text),
 }
 
-levels!(enum Counter {
-    V0_1_0: [Format1],
-    V0_2_0: [Epoch, Renewal, SyncChange, Timeline],
-});
-
 /// The ballots of an election in which no member is eligible.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Candidates {
@@ -185,11 +155,6 @@ pub enum Candidates {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum Candidates {
-    V0_1_0: [Format1],
-    V0_2_0: [Ineligible(ineligible)],
-});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum InvalidQuorum {
@@ -200,11 +165,6 @@ pub enum InvalidQuorum {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum InvalidQuorum {
-    V0_1_0: [Format1],
-    V0_2_0: [CannotBeMet, IncludesLeader, Strict],
-});
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BootstrapConflict {
@@ -218,11 +178,6 @@ pub enum BootstrapConflict {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum BootstrapConflict {
-    V0_1_0: [Format1],
-    V0_2_0: [Finished, InProgress, OtherAttempt, UnusableTimeline],
-});
 
 impl From<Result<(), Rejection>> for Outcome {
     fn from(result: Result<(), Rejection>) -> Self {

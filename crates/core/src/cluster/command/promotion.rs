@@ -11,7 +11,6 @@ use crate::cluster::settings_history::{SettingsVersion, SlotState};
 use crate::cluster::standby_cluster::{Promotion, Risk, StandbyRefusal};
 use crate::cluster::{Bootstrap, ChangeKind, ClusterState, LeaderRecord, LogPosition, SyncState};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline, WallTime};
-use crate::level::{V0_4_0, Versioned};
 use crate::text::clip;
 
 /// The epoch of the source's last timeline. Elections then rank it above its ancestors, and below the cluster's own.
@@ -47,7 +46,6 @@ pub struct PromotedData {
 }
 
 impl Apply for AdvancePromotion {
-    const LEVEL: u32 = V0_4_0;
     const KIND: ProposalKind = ProposalKind::Bootstrap;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -79,8 +77,6 @@ impl Apply for AdvancePromotion {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
@@ -173,9 +169,10 @@ mod tests {
     fn requested() -> ClusterState {
         let mut state = ClusterState::default();
         state.settings.standby_cluster = Some(StandbyCluster::default());
-        state
-            .members
-            .insert("n1".into(), MemberRecord { feature_level: V0_4_0, ..MemberRecord::default() });
+        state.members.insert(
+            "n1".into(),
+            MemberRecord { feature_level: crate::level::FEATURE_LEVEL, ..MemberRecord::default() },
+        );
         for command in [grant_to_n1(1), request(1)] {
             assert_eq!(state.apply(1, command), Outcome::Applied);
         }

@@ -10,7 +10,6 @@ use crate::cluster::activity::schedule::ScheduledPlan;
 use crate::cluster::apply::Entry;
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_3_0, Versioned};
 
 /// The member begins to leave: it hands over, and gives up its vote and its place among the synchronous standbys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,8 +19,6 @@ pub struct BeginRemoval {
 }
 
 impl Apply for BeginRemoval {
-    const LEVEL: u32 = V0_3_0;
-
     fn request(&self, state: &ClusterState) -> Option<ActivityRequest> {
         Some(ActivityRequest::for_removal(state, &self.member))
     }
@@ -43,8 +40,6 @@ impl Apply for BeginRemoval {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -58,8 +53,6 @@ pub struct RemoveMember {
 }
 
 impl Apply for RemoveMember {
-    const LEVEL: u32 = V0_3_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(ActivityRequest::Fence)
     }
@@ -85,8 +78,6 @@ impl Apply for RemoveMember {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -100,8 +91,6 @@ pub struct AdmitMember {
 }
 
 impl Apply for AdmitMember {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { member, at } = self;
         if state.membership.removed.remove(&member) || state.membership.leaving.remove(&member) {
@@ -109,8 +98,6 @@ impl Apply for AdmitMember {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
@@ -125,8 +112,6 @@ pub struct RecordVoters {
 }
 
 impl Apply for RecordVoters {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { voters, at } = self;
         let before = std::mem::replace(&mut state.membership.voters, voters.clone());
@@ -137,8 +122,6 @@ impl Apply for RecordVoters {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

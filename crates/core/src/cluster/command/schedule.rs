@@ -7,15 +7,12 @@ use crate::cluster::ClusterState;
 use crate::cluster::activity::schedule::{Scheduled, ScheduledPlan};
 use crate::cluster::apply::Entry;
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_2_0, Versioned};
 
 /// Schedules an operation. A cluster has at most one scheduled switchover, and a member at most one scheduled restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule(pub Scheduled);
 
 impl Apply for Schedule {
-    const LEVEL: u32 = V0_2_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let Self(new) = self;
         let candidate = match &new.plan {
@@ -37,10 +34,6 @@ impl Apply for Schedule {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {
-        &self.0
-    }
-
     fn stamp(&mut self, _: WallTime) {}
 }
 
@@ -49,16 +42,10 @@ impl Apply for Schedule {
 pub struct Unschedule(pub Scheduled);
 
 impl Apply for Unschedule {
-    const LEVEL: u32 = V0_2_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let index = state.schedule.iter().position(|scheduled| *scheduled == self.0);
         state.schedule.remove(index.ok_or(Rejection::NotScheduled)?);
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.0
     }
 
     fn stamp(&mut self, _: WallTime) {}

@@ -8,7 +8,6 @@ use crate::cluster::activity::sequence::{Sequence, SequenceStep, StepResult, Ste
 use crate::cluster::apply::Entry;
 use crate::cluster::{Audit, AuditEnd, ClusterState, OperationError};
 use crate::ids::{Epoch, WallTime};
-use crate::level::{V0_4_0, V0_5_0, Versioned};
 
 /// The time limits of steps do not run while all agents are down. If a sequence has made no progress for this long, its
 /// operator no longer expects it to continue.
@@ -18,8 +17,6 @@ const EXPIRES_AFTER: std::time::Duration = std::time::Duration::from_secs(3600);
 pub struct BeginSequence(pub Box<Sequence>);
 
 impl Apply for BeginSequence {
-    const LEVEL: u32 = V0_4_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(self.0.kind.request())
     }
@@ -41,10 +38,6 @@ impl Apply for BeginSequence {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {
-        &self.0
-    }
-
     fn stamp(&mut self, now: WallTime) {
         self.0.progressed_at = now;
     }
@@ -59,8 +52,6 @@ pub struct BeginStep {
 }
 
 impl Apply for BeginStep {
-    const LEVEL: u32 = V0_4_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, index, start } = self;
         // The step has begun before, for example under an earlier agent. The first record stays, because it shows whether
@@ -81,8 +72,6 @@ impl Apply for BeginStep {
         Ok(())
     }
 
-    fn contents(&self) -> impl Versioned {}
-
     fn stamp(&mut self, now: WallTime) {
         self.start.at = now;
     }
@@ -100,8 +89,6 @@ pub struct EndStep {
 }
 
 impl Apply for EndStep {
-    const LEVEL: u32 = V0_4_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { id, seen, result, at } = self;
         let (index, step) = current_step(state, id, seen.map(|(index, _)| index))?;
@@ -127,10 +114,6 @@ impl Apply for EndStep {
         if is_late { expire(state, entry, id, at) } else { Ok(()) }
     }
 
-    fn contents(&self) -> impl Versioned {
-        &self.result
-    }
-
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
     }
@@ -144,8 +127,6 @@ pub struct ExtendSequence {
 }
 
 impl Apply for ExtendSequence {
-    const LEVEL: u32 = V0_5_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         current_step(state, self.id, None)?;
         if !has_expired(state, self.at) {
@@ -153,8 +134,6 @@ impl Apply for ExtendSequence {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

@@ -13,7 +13,6 @@ use crate::cluster::settings_history::SettingsVersion;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{ClusterState, EventDetail, Settings};
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_2_0, Versioned};
 use crate::text::clip;
 use crate::timings::Timings;
 
@@ -29,8 +28,6 @@ pub struct ChangeSettings {
 }
 
 impl Apply for ChangeSettings {
-    const LEVEL: u32 = V0_2_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(ActivityRequest::Settings)
     }
@@ -74,10 +71,6 @@ impl Apply for ChangeSettings {
         let event = EventDetail::SettingsChanged { version: number, keys, by };
         entry.record(state, at, &MemberName::default(), event);
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.settings
     }
 
     fn stamp(&mut self, now: WallTime) {

@@ -8,7 +8,6 @@ use crate::cluster::apply::Entry;
 use crate::cluster::settings::PermanentSlot;
 use crate::cluster::settings_history::SlotState;
 use crate::ids::{MemberName, WallTime};
-use crate::level::{V0_3_0, Versioned};
 
 /// States whether a member has a slot. For a slot in the settings, only the leader does so.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +22,7 @@ pub struct RecordSlot {
 impl RecordSlot {
     /// Whether the command would change the state.
     pub fn is_news(&self, state: &ClusterState) -> bool {
-        state.feature_level >= Self::LEVEL
-            && self.result(state).as_ref() != state.settings_history.slots.get(&self.slot)
+        self.result(state).as_ref() != state.settings_history.slots.get(&self.slot)
     }
 
     /// What is known of the slot after this report; `None` if it can be forgotten.
@@ -56,8 +54,6 @@ impl RecordSlot {
 }
 
 impl Apply for RecordSlot {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
         let current = state.settings_history.version();
         if self.seen != current {
@@ -69,8 +65,6 @@ impl Apply for RecordSlot {
         };
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, _: WallTime) {}
 }

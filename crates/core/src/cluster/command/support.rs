@@ -6,7 +6,6 @@ use super::{Apply, OpenElection, Rejection};
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::{ClusterState, OpenReason};
 use crate::ids::{Epoch, Incarnation, MemberName, WallTime};
-use crate::level::{V0_3_0, Versioned};
 use crate::safety_rules::safety_rules;
 
 /// A supporter's guard will never again answer a beat of this renewal, or of an earlier one (rules F3 and F4).
@@ -23,8 +22,6 @@ pub struct Withdraw {
 }
 
 impl Apply for Withdraw {
-    const LEVEL: u32 = V0_3_0;
-
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
         let Self { epoch, renewals, member, incarnation, has_ended, at } = self;
         let record = held_record(state, epoch)?;
@@ -63,8 +60,6 @@ impl Apply for Withdraw {
         }
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

@@ -9,10 +9,8 @@ use crate::cluster::apply::{Entry, change_of, grant, held_record, mark_complete}
 use crate::cluster::election::eligibility::not_synchronous;
 use crate::cluster::election::judge;
 use crate::cluster::history::event::{CancelReason, ChangeReason, EventDetail};
-use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::{Ballot, ChangeKind, ClusterState, Switchover, Transfer};
 use crate::ids::{Epoch, Incarnation, Lsn, MemberName, WallTime};
-use crate::level::{V0_1_0, Versioned};
 
 /// Asks the holder to hand over to another member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,7 +22,6 @@ pub struct RequestSwitchover {
 }
 
 impl Apply for RequestSwitchover {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Switchover;
 
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
@@ -42,8 +39,6 @@ impl Apply for RequestSwitchover {
         entry.record(state, at, &from, EventDetail::SwitchoverRequested { to });
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;
@@ -63,7 +58,6 @@ pub struct CancelSwitchover {
 }
 
 impl Apply for CancelSwitchover {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Switchover;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -73,14 +67,6 @@ impl Apply for CancelSwitchover {
         let event = EventDetail::SwitchoverCancelled { reason };
         entry.record(state, at, &pending.from, event);
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.reason
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        self.reason.convert_for(level);
     }
 
     fn stamp(&mut self, now: WallTime) {
@@ -108,8 +94,6 @@ pub struct TransferLease {
 }
 
 impl Apply for TransferLease {
-    const LEVEL: u32 = V0_1_0;
-
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
         Some(ActivityRequest::Lease)
     }
@@ -148,7 +132,7 @@ impl Apply for TransferLease {
         }
         verdict.chosen = true;
         let mut reason = ChangeReason::Switchover { shutdown_lsn };
-        // Only a cluster at feature level 6 can have this setting.
+
         if !state.settings.failback_after.is_off() && state.is_preferred_to(&to, &from) {
             reason = ChangeReason::Failback;
         }
@@ -165,14 +149,6 @@ impl Apply for TransferLease {
         let event = EventDetail::LeadershipTransferred { from, shutdown_lsn };
         entry.record(state, at, &to, event);
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.ballot
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        self.ballot.convert_for(level);
     }
 
     fn stamp(&mut self, now: WallTime) {
@@ -195,7 +171,6 @@ pub struct Reclaim {
 }
 
 impl Apply for Reclaim {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Reclaim;
 
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
@@ -219,8 +194,6 @@ impl Apply for Reclaim {
         entry.record(state, at, &by, EventDetail::LeadershipReclaimed);
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

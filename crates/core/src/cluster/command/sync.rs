@@ -11,11 +11,9 @@ use serde::{Deserialize, Serialize};
 use super::{Apply, Command, InvalidQuorum, ProposalKind, Rejection};
 use crate::cluster::apply::{Entry, held_record};
 use crate::cluster::history::event::{AsyncReason, EventDetail, Quorum};
-use crate::cluster::history::format1::HasTextForm;
 use crate::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
 use crate::cluster::{ClusterState, SyncRecord, SyncState};
 use crate::ids::{DataId, Epoch, Incarnation, Lsn, MemberName, WallTime};
-use crate::level::{V0_1_0, Versioned};
 
 /// The holder changes the election quorum, in the order that rule S8 requires, or makes replication
 /// asynchronous.
@@ -34,7 +32,6 @@ pub struct ChangeSync {
 }
 
 impl Apply for ChangeSync {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Sync;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -57,14 +54,6 @@ impl Apply for ChangeSync {
             entry.record(state, at, &holder, event);
         }
         Ok(())
-    }
-
-    fn contents(&self) -> impl Versioned {
-        &self.why
-    }
-
-    fn convert_for(&mut self, level: u32) {
-        self.why.convert_for(level);
     }
 
     fn stamp(&mut self, now: WallTime) {
@@ -96,7 +85,6 @@ pub struct Barrier {
 }
 
 impl Apply for Barrier {
-    const LEVEL: u32 = V0_1_0;
     const KIND: ProposalKind = ProposalKind::Sync;
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
@@ -116,8 +104,6 @@ impl Apply for Barrier {
         entry.record(state, at, &holder, EventDetail::BarrierPassed { lsn, commits, elections });
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

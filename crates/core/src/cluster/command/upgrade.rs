@@ -21,7 +21,6 @@ use crate::cluster::{
     Bootstrap, ChangeKind, ClusterState, EventDetail, SyncRecord, SyncState, Timelines,
 };
 use crate::ids::{DataId, Epoch, Incarnation, MemberName, WallTime};
-use crate::level::{V0_4_0, Versioned};
 use crate::safety_rules::safety_rules;
 use crate::text::{Diagnostic, clip};
 
@@ -67,7 +66,6 @@ impl AdvanceUpgrade {
 }
 
 impl Apply for AdvanceUpgrade {
-    const LEVEL: u32 = V0_4_0;
     const KIND: ProposalKind = ProposalKind::Upgrade;
 
     fn request(&self, _: &ClusterState) -> Option<ActivityRequest> {
@@ -122,8 +120,6 @@ impl Apply for AdvanceUpgrade {
         entry.record(state, at, &member, EventDetail::Upgrade(event));
         Ok(())
     }
-
-    fn contents(&self) -> impl Versioned {}
 
     fn stamp(&mut self, now: WallTime) {
         self.at = now;

@@ -8,9 +8,9 @@ use crate::cluster::ClusterState;
 
 const V0_1_0: u32 = 1;
 const V0_2_0: u32 = 2;
-const V0_3_0: u32 = 3;
-const V0_4_0: u32 = 4;
-const V0_5_0: u32 = 5;
+pub(super) const V0_3_0: u32 = 3;
+pub(super) const V0_4_0: u32 = 4;
+pub(super) const V0_5_0: u32 = 5;
 
 macro_rules! table {
     ($($(#[$meaning:meta])* $rule:ident: until $level:ident,)*) => {

@@ -12,7 +12,6 @@ use crate::cluster::sync::Standby;
 use crate::cluster::sync::choose::Mode;
 use crate::cluster::{Ballot, ClusterState, Unfit};
 use crate::ids::{Epoch, Lsn, MemberName, Position, Timeline};
-use crate::level::levels;
 use crate::safety_rules::safety_rules;
 
 /// Why a member may not lead.
@@ -58,18 +57,6 @@ pub enum Ineligible {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum Ineligible {
-    V0_1_0: [Format1],
-    V0_2_0: [
-        NotAMember, AlreadyLeader, NoFailoverTag, Fenced, CannotStart, FailedInLastLease,
-        UnrelatedData, UnknownTimeline, Diverged, Behind, Unreachable, NotReady, Stopping,
-        NotStreaming, BarrierPending, NotSynchronous,
-    ],
-    V0_3_0: [UnknownOrigin, OtherCollation],
-    V0_4_0: [LacksExtension, OtherSite],
-    V0_6_0: [Unfit],
-});
 
 /// The decisions of an operator that keep a member from leading, whatever the state of its server and its data. A client
 /// finds them in a member's report, and a member in the replicated state.

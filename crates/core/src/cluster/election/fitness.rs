@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{ClusterState, Tags};
 use crate::ids::MemberName;
-use crate::level::{V0_4_0, V0_6_0};
 
 /// The most names in one tag. All tags of a member must fit into one command of the log.
 pub const MAX_NAMES: usize = 20;
@@ -56,16 +55,6 @@ impl Unfit {
     /// Whether a switchover to such a member is refused. Otherwise, it is only the last choice.
     pub fn prevents_switchover(self) -> bool {
         self >= Self::MissingExtension
-    }
-
-    /// Below this feature level, the leader would not say whether it has the same fault. A standby that needs to know this
-    /// does not record the tag then.
-    fn level(self) -> u32 {
-        match self {
-            Self::OtherCollation => 0,
-            Self::MissingExtension => V0_4_0,
-            _ => V0_6_0,
-        }
     }
 
     /// Whether the application would notice no difference if the leader has the same fault.
@@ -167,7 +156,7 @@ impl ClusterState {
     pub fn tags_with(&self, member: &MemberName, configured: Tags, findings: &Findings) -> Tags {
         let mut tags = configured;
         let recorded = self.members.get(member);
-        for kind in Unfit::ALL.into_iter().filter(|kind| self.feature_level >= kind.level()) {
+        for kind in Unfit::ALL {
             // A check that has a result decides whether the tag is set. Without a result, the recorded tag is kept.
             let known = findings.0.get(&kind).cloned();
             let value = known.unwrap_or_else(|| recorded?.tags.other.get(kind.tag()).cloned());
@@ -195,11 +184,13 @@ impl ClusterState {
 }
 
 impl crate::cluster::Ballot {
-    /// States why the member is not fit. The two oldest reasons have fields of their own, which earlier versions read.
+    /// States why the member is not fit. The two oldest reasons have fields of their own.
     pub fn state_fitness(&mut self, state: &ClusterState, member: &MemberName) {
         self.other_collation = state.is_unfit_for(member, Unfit::OtherCollation);
         self.lacks_extension = state.is_unfit_for(member, Unfit::MissingExtension);
-        let mut others = Unfit::ALL.into_iter().rev().filter(|kind| kind.level() == V0_6_0);
+        let has_field =
+            |kind: &Unfit| matches!(kind, Unfit::OtherCollation | Unfit::MissingExtension);
+        let mut others = Unfit::ALL.into_iter().rev().filter(|kind| !has_field(kind));
         self.unfit = others.find(|kind| state.is_unfit_for(member, *kind));
     }
 

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterState;
 use crate::ids::{Epoch, Incarnation, MemberName};
-use crate::level::V0_3_0;
 use crate::safety_rules::safety_rules;
 
 /// Guards, by the names of their members.
@@ -91,11 +90,9 @@ impl ClusterState {
         self.membership.voters.len() / 2 + 1
     }
 
-    /// Whether the settings, the number of voters and the members' versions permit early elections.
+    /// Whether the settings and the number of voters permit early elections.
     pub fn wants_support(&self) -> bool {
-        self.settings.failover_after().is_some()
-            && self.membership.voters.len() >= 3
-            && self.feature_level >= V0_3_0
+        self.settings.failover_after().is_some() && self.membership.voters.len() >= 3
     }
 
     /// Whether the leader's guard must send beats. Its terms remain in force for a moment after early elections were

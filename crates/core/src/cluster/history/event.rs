@@ -12,7 +12,6 @@ use crate::cluster::backup::{Done, StoreTask};
 use crate::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
 use crate::cluster::{AuditEnd, Ineligible, LogPosition, OpenReason, Operation, TokenRole};
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Position, Timeline, WallTime};
-use crate::level::levels;
 use crate::text::Diagnostic;
 
 /// Something that happened in the cluster.
@@ -363,7 +362,7 @@ pub enum ChosenBy {
     Operator { equals: usize },
     /// Highest `failover_priority`, then first name, among `equals` members with the same WAL.
     Priority { equals: usize },
-    /// Less WAL to replay than another of the `equals` members that have all of the winner's WAL. Feature level 4.
+    /// Less WAL to replay than another of the `equals` members that have all of the winner's WAL.
     Replay { equals: usize },
 }
 
@@ -405,18 +404,6 @@ pub enum ReleaseReason {
     Format1(Format1Text),
 }
 
-levels!(enum ReleaseReason {
-    V0_1_0: [Format1],
-    V0_2_0: [
-        EpochEndedByOperator, InRecoveryAfterPromotion, PromotionFailed, CannotPromise,
-        DataDiverged, WalLost, NoData, CrashedDuringPromotion, CannotStart, CannotRestart, Crashed,
-        CrashedWithFailoverQuorum, StandbysCannotConnect, UnusableData, OtherSystem, GuardEnded,
-        Stopping, Fenced, Restore,
-    ],
-    V0_4_0: [UpgradeUndo],
-    V0_6_0: [CannotServe],
-});
-
 /// Why a switchover was cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CancelReason {
@@ -428,11 +415,6 @@ pub enum CancelReason {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum CancelReason {
-    V0_1_0: [Format1],
-    V0_2_0: [CandidateNotReady { reason }, HandoverFailed],
-});
 
 /// Why commits no longer wait for standbys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -447,11 +429,6 @@ pub enum AsyncReason {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum AsyncReason {
-    V0_1_0: [Format1],
-    V0_2_0: [ModeOff, NoStandbyConnected, NoStandbyEligible, Unchanged, NotApplicable],
-});
 
 /// A number of members out of a set, for display.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,7 @@
 //! Texts of format 1: version 0.1.0 stored events and reasons as sentences.
 //!
-//! While the cluster has a member of that version (`feature_level` below [`TYPED_FACTS`]), all members
-//! must store exactly these sentences: the checksum of the replicated state covers them. The wording is
-//! therefore frozen, and nothing else may use it. From `TYPED_FACTS` on, the state holds typed facts,
-//! and `message` makes the text that users see. Only a variant that is newer than a member of the cluster is
-//! then still stored as a sentence.
+//! A replay of its log must store exactly these sentences, because the checksum of the replicated state covers them. The
+//! wording is therefore frozen, and nothing else may use it.
 
 use std::fmt::{self, Display, Write as _};
 
@@ -13,16 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::event::{
     AsyncReason, CancelReason, ChangeReason, Choice, ChosenBy, EventDetail, Quorum, ReleaseReason,
 };
-use crate::cluster::command::{
-    BootstrapConflict, Candidates, Counter, InvalidQuorum, Outcome, Rejection,
-};
-use crate::cluster::operation::{AuditResult, Operation};
 use crate::cluster::{Change, Ineligible, OpenReason};
 use crate::ids::{Epoch, MemberName};
-use crate::level::{V0_2_0, Versioned};
-
-/// The feature level from which the replicated state holds typed facts instead of sentences.
-pub const TYPED_FACTS: u32 = V0_2_0;
 
 /// A sentence in format 1.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -30,7 +19,7 @@ pub const TYPED_FACTS: u32 = V0_2_0;
 pub struct Format1Text(pub String);
 
 impl Format1Text {
-    fn of(text: impl Display) -> Self {
+    pub(crate) fn of(text: impl Display) -> Self {
         Self(text.to_string())
     }
 }
@@ -38,89 +27,6 @@ impl Format1Text {
 impl Display for Format1Text {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
-    }
-}
-
-/// A typed fact that can also be stored as a sentence, which all releases can decode.
-pub(crate) trait HasTextForm: Versioned + Sized {
-    fn to_format1(&self) -> Self;
-
-    /// Replaces the fact by its sentence if members of `level` cannot decode it.
-    fn convert_for(&mut self, level: u32) {
-        if self.level() > level {
-            *self = self.to_format1();
-        }
-    }
-}
-
-impl HasTextForm for ReleaseReason {
-    fn to_format1(&self) -> Self {
-        Self::Format1(release(self))
-    }
-}
-
-impl HasTextForm for CancelReason {
-    fn to_format1(&self) -> Self {
-        Self::Format1(cancel(self))
-    }
-}
-
-impl HasTextForm for AsyncReason {
-    fn to_format1(&self) -> Self {
-        Self::Format1(asynchronous(self))
-    }
-}
-
-impl HasTextForm for Ineligible {
-    fn to_format1(&self) -> Self {
-        Self::Format1(Format1Text(ineligible(self)))
-    }
-}
-
-impl HasTextForm for Operation {
-    fn to_format1(&self) -> Self {
-        Self::Format1(Format1Text::of(self))
-    }
-}
-
-impl HasTextForm for AuditResult {
-    fn to_format1(&self) -> Self {
-        Self::Format1(Format1Text::of(self))
-    }
-}
-
-impl Outcome {
-    /// The outcome as members of the cluster's feature level can decode it.
-    #[must_use]
-    pub fn for_level(self, feature_level: u32) -> Self {
-        match self {
-            Self::Rejected(rejection) if feature_level < TYPED_FACTS => {
-                Self::Rejected(rejection.into_format1())
-            }
-            outcome => outcome,
-        }
-    }
-}
-
-impl Rejection {
-    /// Version 0.1.0 knows neither typed reasons nor the newer variants. It only displays rejections,
-    /// so a variant that it knows carries the text.
-    fn into_format1(self) -> Self {
-        let text = Format1Text::of(&self);
-        match self {
-            Self::CounterExhausted(_) => Self::CounterExhausted(Counter::Format1(text)),
-            Self::NoneEligible(_) | Self::PositionNotReached { .. } | Self::VotesMissing { .. } => {
-                Self::NoneEligible(Candidates::Format1(text))
-            }
-            Self::InvalidQuorum(_) => Self::InvalidQuorum(InvalidQuorum::Format1(text)),
-            Self::Bootstrap(_) | Self::TooOld { .. } => {
-                Self::Bootstrap(BootstrapConflict::Format1(text))
-            }
-            Self::NotEligible { member, why } => {
-                Self::NotEligible { member, why: why.to_format1() }
-            }
-            other => other,
-        }
     }
 }
 
@@ -145,7 +51,10 @@ impl Change {
         };
         self.reason = ChangeReason::Format1(Format1Text(text));
         for verdict in &mut self.verdicts {
-            verdict.ineligible = verdict.ineligible.take().map(|why| why.to_format1());
+            verdict.ineligible = verdict
+                .ineligible
+                .take()
+                .map(|why| Ineligible::Format1(Format1Text(ineligible(&why))));
         }
         self
     }
@@ -230,7 +139,7 @@ pub(crate) fn event(detail: &EventDetail, member: &MemberName, epoch: Epoch) -> 
         E::TokenRevoked { name } => format!("token {name} was revoked"),
         E::OperationEnded { who, from, operation, end } => {
             let outcome = if end.done { "done" } else { "not done" };
-            format!("{who} from {from}: {}: {outcome}: {}", operation.to_format1(), end.result)
+            format!("{who} from {from}: {operation}: {outcome}: {}", end.result)
         }
         E::ElectionQuorumChanged { .. }
         | E::BarrierPassed { .. }

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Lsn, MemberName, Position};
-use crate::level::levels;
 use crate::text::{Diagnostic, clip};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,11 +30,6 @@ pub enum Incident {
     },
 }
 
-levels!(enum Incident {
-    V0_2_0: [ServerEnded, Rewound, Copied { why }],
-    V0_3_0: [Unreachable, Returned, LeaseExpired, Killed, ScriptFailed],
-});
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyReason {
     Empty,
@@ -44,10 +38,6 @@ pub enum CopyReason {
     WrittenOutside,
     Unusable(CloneCause),
 }
-
-levels!(enum CopyReason {
-    V0_2_0: [Empty, Incomplete, Requested, WrittenOutside, Unusable(cause)],
-});
 
 impl Incident {
     /// The incident with PostgreSQL's words escaped and shortened.
@@ -95,9 +85,3 @@ pub enum CloneCause {
     AbandonedBySource,
     PromotedByHand,
 }
-
-levels!(enum CloneCause {
-    V0_2_0: [Damaged, UnreadableWal, CannotRewind, WalRemoved, WalDoesNotFit],
-    V0_3_0: [LeaderIsFull],
-    V0_4_0: [OtherVersion, AbandonedBySource, PromotedByHand],
-});

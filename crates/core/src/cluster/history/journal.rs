@@ -9,7 +9,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::event::{Event, ReleaseReason};
 use crate::cluster::OperationError;
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::levels;
 
 /// Outages and drills are kept for at least this time.
 const KEPT_MS: u64 = 90 * 86_400_000;
@@ -173,16 +172,6 @@ pub enum OutageCause {
     ChecksFailed,
 }
 
-levels!(enum OutageCause {
-    V0_3_0: [
-        LeaderSilent, NoMajority, AllStopped, ServerEnded, ServerStopped, ServerHung, VolumeStalled,
-        StandbysMissing, StandbysSilent, Refused(refusal), Released(reason), Switchover,
-        FailoverRequested, Restore,
-    ],
-    V0_4_0: [Suspended, Upgrade, UpgradeUndo],
-    V0_6_0: [ChecksFailed],
-});
-
 /// Why a primary that admits clients refuses their writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteRefusal {
@@ -191,10 +180,6 @@ pub enum WriteRefusal {
     VolumeFull,
     VolumeReadOnly,
 }
-
-levels!(enum WriteRefusal {
-    V0_3_0: [Wraparound, ReadOnlyDefault, VolumeFull, VolumeReadOnly],
-});
 
 /// The acknowledged writes that an outage may have lost, from the least to the most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -216,10 +201,6 @@ pub enum DrillKind {
     Switchover,
     Failover,
 }
-
-levels!(enum DrillKind {
-    V0_3_0: [Switchover, Failover],
-});
 
 impl DrillKind {
     pub const ALL: [Self; 2] = [Self::Switchover, Self::Failover];
@@ -251,8 +232,6 @@ pub struct Drill {
     /// `None` if the drill has passed.
     pub failure: Option<OperationError>,
 }
-
-levels!(struct Drill { kind, failure });
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -6,7 +6,6 @@ use crate::cluster::activity::job::Job;
 use crate::cluster::membership::MembershipRefusal;
 use crate::cluster::{Ineligible, Rejection};
 use crate::ids::MemberName;
-use crate::level::levels;
 use crate::text::Diagnostic;
 
 /// Why an operation was not carried out, or is not known to have been.
@@ -110,23 +109,6 @@ pub enum OperationError {
     StandbyCluster(crate::cluster::standby_cluster::StandbyRefusal),
 }
 
-levels!(enum OperationError {
-    V0_2_0: [
-        NoMajority, NotRecorded, NoLeader, OtherLeader, SwitchoverPending, IsLeader, NoSuchMember,
-        NoCandidate, CandidateNotReady { reason }, Rejected(rejection), OutcomeUnknown,
-        MemberBehindLog, RestartCondition(condition), MemberUnreachable, RefusedByMember(refusal),
-        InvalidConfiguration, PartlyReloaded, MembersTooOld, InvalidRequest, TimeHasPassed,
-        InMaintenanceMode, PasswordsInConfiguration, NoPasswords, NoChange(unchanged), OtherWinner,
-        LeaderUnchanged, JobFailed { job }, TimedOut { waiting_for }, ClientDisconnected,
-        Interrupted,
-    ],
-    V0_3_0: [
-        Membership(refusal), FailedOn, NotHealthy, MayLoseCommits, CommitsLost, AwaitedRestart,
-        MayLoseSlots,
-    ],
-    V0_4_0: [Cancelled, Expired, Superseded, TooLarge, CannotUpgrade, UpgradeCancelled, Site, StandbyCluster],
-});
-
 /// Converts a version to PostgreSQL's number: `15.4` is 150004, and `16` is 160000.
 pub fn postgres_version_number(text: &str) -> Option<u32> {
     let (major, minor) = text.split_once('.').unwrap_or((text, "0"));
@@ -154,10 +136,6 @@ pub enum RestartCondition {
     },
 }
 
-levels!(enum RestartCondition {
-    V0_2_0: [OtherRole, UnknownRole, NoParameterPending, Version, InvalidVersion],
-});
-
 /// Why a member refuses a command that concerns its own PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LocalRefusal {
@@ -171,10 +149,6 @@ pub enum LocalRefusal {
     /// The member runs a version that does not report the reason in typed form.
     Unspecified,
 }
-
-levels!(enum LocalRefusal {
-    V0_2_0: [Busy(job), Fenced, NoData, ChangingLeader, IsLeader, NoLeader, Stopping, Unspecified],
-});
 
 /// The cluster is already in the requested state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -191,11 +165,6 @@ pub enum Unchanged {
     /// The session blocks no other one, or has begun another transaction.
     NotBlocking,
 }
-
-levels!(enum Unchanged {
-    V0_2_0: [AlreadyPaused, NotPaused, AlreadyFenced, NotFenced],
-    V0_4_0: [NoProcedure, NotBlocking],
-});
 
 /// What an operation was waiting for when its time limit expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,12 +184,6 @@ pub enum WaitingFor {
     Voters,
     Promotion,
 }
-
-levels!(enum WaitingFor {
-    V0_2_0: [NewLeader, Status, Restart, Pause, Resume, Stop, Start, Passwords],
-    V0_3_0: [Removal],
-    V0_4_0: [CatchUp, Step, Join, Voters, Promotion],
-});
 
 impl OperationError {
     /// The word that programs read in the field `error` of the last progress message.

@@ -11,7 +11,6 @@ use crate::cluster::Rejection;
 use crate::cluster::activity::ActivityRequest;
 use crate::cluster::backup::StoreTask;
 use crate::ids::{Epoch, MemberName, WallTime};
-use crate::level::levels;
 use crate::text::{Diagnostic, clip};
 pub use error::{
     LocalRefusal, OperationError, RestartCondition, SiteRefusal, Unchanged, Unhealthy, WaitingFor,
@@ -107,19 +106,6 @@ pub enum Operation {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum Operation {
-    V0_1_0: [Format1],
-    V0_2_0: [
-        Switchover, Failover, Restart, Reload, Reinit, Pause, Resume, Fence, Unfence, CreateToken,
-        RevokeToken, ReplacePasswords, EditConfig, BackupTask(task), CancelRestore, ExportBackupKey,
-        Schedule { operation }, CancelScheduled(operation),
-    ],
-    V0_3_0: [AddMember, RemoveMember, Recover, RestartAgent, Provision, Drill(kind)],
-    V0_4_0: [BeginProcedure(kind), CancelProcedure, EndSession, Apply, Upgrade, UndoUpgrade, FinishUpgrade, Promote],
-    V0_5_0: [RevokeViewer],
-    V0_6_0: [Migrate, FinishMigration, CancelMigration],
-});
 
 impl Operation {
     /// What the activities must permit. An operation with a list of preconditions has the answer in that list.
@@ -261,18 +247,6 @@ pub enum Success {
     AlreadyPromoted,
 }
 
-levels!(enum Success {
-    V0_2_0: [
-        LeaderChanged, Rebuilt, RebuildStarted, Restarted, Reloaded, Paused, Resumed, Fenced,
-        Unfenced, TokenCreated, TokenRevoked, PasswordsReplaced, SettingsInForce, Scheduled,
-        Cancelled, TaskBegun, RestoreCancelled, KeyExported,
-    ],
-    V0_3_0: [MemberAdmitted, MemberRemoved, Recovered, AgentRestarted, Provisioned, DrillPassed],
-    V0_4_0: [ProcedureCancelled(kind), SessionEnded, StatementCanceled, Applied, RunsVersion, AlreadyRuns, UpgradeFinished, SiteLeadsAlready, StandbyLeaderChanged, Promoted, AlreadyPromoted],
-    V0_5_0: [ViewerRevoked],
-    V0_6_0: [HandedToLeader],
-});
-
 /// What a reload of the configuration changed: names of settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reloaded {
@@ -314,8 +288,6 @@ pub struct AuditEnd {
     pub result: AuditResult,
 }
 
-levels!(struct AuditEnd { result });
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditResult {
     Done(Success),
@@ -323,11 +295,6 @@ pub enum AuditResult {
     #[serde(untagged)]
     Format1(Format1Text),
 }
-
-levels!(enum AuditResult {
-    V0_1_0: [Format1],
-    V0_2_0: [Done(success), Failed(error)],
-});
 
 impl AuditEnd {
     /// Limits the length of texts that a client chose, and escapes control characters.

@@ -14,7 +14,11 @@ fn standby(name: &str) -> Standby {
 }
 
 fn member(node: u64) -> MemberRecord {
-    MemberRecord { node_id: NodeId(node), feature_level: V0_3_0, ..MemberRecord::default() }
+    MemberRecord {
+        node_id: NodeId(node),
+        feature_level: crate::level::FEATURE_LEVEL,
+        ..MemberRecord::default()
+    }
 }
 
 /// n1 leads, and commits wait for n2.
@@ -24,7 +28,7 @@ fn cluster() -> ClusterState {
     let (holder, state, epoch) = ("n1".into(), LeaseState::Held, Epoch(1));
     ClusterState {
         cluster_id: ClusterId(1),
-        feature_level: V0_3_0,
+        feature_level: crate::level::FEATURE_LEVEL,
         bootstrap: Bootstrap::Done { system_identifier: 1 },
         members: (1..=3).map(|node| (MemberName(format!("n{node}")), member(node))).collect(),
         leader: Some(LeaderRecord { holder, state, epoch, ..LeaderRecord::default() }),
@@ -66,8 +70,9 @@ fn nothing_is_lost_only_if_the_candidates_meet_the_election_quorum() {
     let mut state = cluster();
     assert_eq!(plan("n2", &[]).loss(&state), Loss::Nothing);
     assert_eq!(plan("n3", &[]).loss(&state), Loss::NotReceivedBy(["n3".into()].into()));
+    // A fence does not exclude the data of a survivor.
     state.fenced.insert("n2".into());
-    assert_eq!(plan("n2", &[]).loss(&state), Loss::NotReceivedBy([].into()));
+    assert_eq!(plan("n2", &[]).loss(&state), Loss::Nothing);
 }
 
 #[test]
@@ -170,9 +175,9 @@ fn a_survivor_on_a_timeline_that_its_log_lacks_wins_without_an_operator() {
     assert_eq!(leader(&state), "n3");
     assert!(state.timelines.is_known(Timeline(2)) && state.timelines.is_known(Timeline(3)));
     // The lost majority has abandoned what n2 has beyond the fork point. A promotion by hand has not.
-    let new = ClusterState { feature_level: V0_4_0, ..cluster() };
-    assert_eq!(leader(&elected(new.clone(), [ballot(5000), later])), "n3");
-    assert_eq!(leader(&elected(new, [ballot(5000), by_hand])), "n2");
+
+    assert_eq!(leader(&elected(cluster(), [ballot(5000), later])), "n3");
+    assert_eq!(leader(&elected(cluster(), [ballot(5000), by_hand])), "n2");
 }
 
 #[test]
@@ -183,8 +188,7 @@ fn a_survivor_with_other_data_wins_only_if_an_operator_allows_this_loss() {
     for (other_data, allow_data_loss, expected) in
         [(unknown.clone(), false, "n2"), (written_outside, false, "n2"), (unknown, true, "n3")]
     {
-        let old = ClusterState { feature_level: V0_4_0, ..cluster() };
-        let mut state = with_ballots(old, [ballot(600), other_data]);
+        let mut state = with_ballots(cluster(), [ballot(600), other_data]);
         let (epoch, candidate, at) = (state.epoch(), Some("n3".into()), WallTime(0));
         let request = Failover { epoch, candidate, allow_data_loss, holder_is_stopped: false, at };
         assert_eq!(state.apply(13, request.into()), Outcome::Applied);
@@ -196,8 +200,6 @@ fn a_survivor_with_other_data_wins_only_if_an_operator_allows_this_loss() {
 fn the_tag_nofailover_decides_only_among_equal_survivors() {
     let mut old = cluster();
     old.members.get_mut(&"n2".into()).unwrap().tags.nofailover = true;
-    assert_eq!(plan("n2", &["n1", "n3"]).check(&old), Err(MembershipRefusal::NoSurvivorMayLead));
-    old.feature_level = V0_4_0;
     assert_eq!(plan("n2", &["n1", "n3"]).check(&old), Ok(()));
     assert_eq!(leader(&elected(old.clone(), [ballot(601), ballot(600)])), "n2");
     assert_eq!(leader(&elected(old, [ballot(600), ballot(600)])), "n3");

@@ -2,7 +2,6 @@ use super::*;
 use crate::cluster::command::{Overrule, RemoveMember, UpsertMember};
 use crate::cluster::recovery::{NewGroup, RecoveryPlan};
 use crate::cluster::{Bootstrap, LeaderRecord, MemberRecord};
-use crate::level::V0_4_0;
 
 const LAST: LastEntry = (1, 1, 50);
 
@@ -10,7 +9,7 @@ fn member(name: &str, node: u64) -> MemberRecord {
     let control_address = format!("{name}:7432");
     MemberRecord {
         node_id: NodeId(node),
-        feature_level: V0_4_0,
+        feature_level: crate::level::FEATURE_LEVEL,
         control_address,
         ..MemberRecord::default()
     }
@@ -25,7 +24,7 @@ fn cluster(renewed: u64) -> ClusterState {
     let members = ["n1", "n2", "n3"].into_iter().zip(1..);
     ClusterState {
         cluster_id: ClusterId(1),
-        feature_level: V0_4_0,
+        feature_level: crate::level::FEATURE_LEVEL,
         bootstrap: Bootstrap::Done { system_identifier: 1 },
         members: members.map(|(name, node)| (name.into(), member(name, node))).collect(),
         leader: Some(LeaderRecord::default()),
@@ -185,7 +184,10 @@ fn a_leader_in_maintenance_mode_stops_unless_the_operator_knew_of_it() {
 
 #[test]
 fn a_machine_that_has_missed_an_upgrade_cannot_stop_the_cluster() {
-    let old = ClusterState { feature_level: 3, ..cluster(100) };
-    let stray = greeting("n3", &old.recovered(&RecoveryPlan::default(), &by(&old, "n3", 2, 200)));
+    let old = cluster(100);
+    let mut recovered = old.recovered(&RecoveryPlan::default(), &by(&old, "n3", 2, 200));
+    // Version 0.3.0 has recorded no founder.
+    recovered.recovery.as_mut().unwrap().founders.clear();
+    let stray = greeting("n3", &recovered);
     assert!(matches!(react(&cluster(201), "n1", &stray), Some(Reaction::Reject { .. })));
 }

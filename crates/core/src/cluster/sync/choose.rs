@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{CommitQuorum, Standby};
 use crate::ids::Lsn;
-use crate::level::levels;
 
 /// `synchronous_mode`: whether commits wait for standbys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +23,6 @@ pub enum Mode {
     /// Commits wait for a number of the eligible standbys.
     Quorum,
 }
-
-levels!(enum Mode {
-    V0_1_0: [Off, On, Quorum],
-});
 
 impl std::fmt::Display for Mode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -13,7 +13,8 @@ struct Cluster {
 impl Cluster {
     /// The first `voters` of the members vote.
     fn new(members: u64, voters: u64) -> Self {
-        let mut state = ClusterState { feature_level: V0_3_0, ..ClusterState::default() };
+        let mut state =
+            ClusterState { feature_level: crate::level::FEATURE_LEVEL, ..ClusterState::default() };
         state.bootstrap = Bootstrap::Done { system_identifier: 1 };
         let node = |number: u64| Node {
             id: NodeId(number),
@@ -52,7 +53,7 @@ impl Cluster {
             list.insert(name, member);
         }
         state.sites = Some(crate::cluster::sites::Sites { active: Some("a".into()), next: None });
-        state.feature_level = crate::level::V0_5_0;
+
         cluster
     }
 
@@ -132,13 +133,6 @@ fn a_silent_third_site_gives_no_other_one_a_majority() {
     cluster.nodes[5].contact = Contact::Silent(LONG);
     cluster.nodes[1].contact = Contact::Silent(LONG);
     assert_eq!(cluster.settle(), [1, 3, 4, 5, 6]);
-}
-
-#[test]
-fn older_versions_keep_their_rule() {
-    let mut cluster = Cluster::new(4, 1);
-    cluster.state.feature_level = crate::level::V0_2_0;
-    assert_eq!(cluster.settle(), [1, 2, 3, 4]);
 }
 
 #[test]

@@ -9,7 +9,6 @@ use crate::cluster::election::Count;
 use crate::cluster::election::fetch::{ArchiveAnswer, Fetch, candidates, may_help};
 use crate::cluster::election::protection::Protection;
 use crate::ids::{Lsn, MemberName, Position};
-use crate::level::V0_6_0;
 use crate::member::action::Decision;
 use crate::member::fetch::Need;
 use crate::member::reason::Reason;
@@ -20,8 +19,7 @@ use crate::safety_rules::safety_rules;
 pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<Decision> {
     let state = view.state;
     // After a recovery, the log may lack timelines that the archive has. The survivors have replayed it before they voted.
-    let applies = state.feature_level >= V0_6_0
-        && state.backups.archive.is_some()
+    let applies = state.backups.archive.is_some()
         && !state.awaits_first_election()
         && safety_rules().asks_archive;
     if !applies || !may_help(count) {

@@ -13,7 +13,6 @@ use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, FinishBootstrap, GrantBootstrap};
 use crate::cluster::peer::{PeerData, PeerView};
 use crate::ids::{Epoch, HistoryEntry, MemberName, Position, WallTime};
-use crate::level::V0_3_0;
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;
 use crate::member::view::{DataView, PgView, View};
@@ -77,18 +76,15 @@ fn request(view: &View<'_>, last: u64) -> Decision {
     }
 }
 
-/// Like `choice`, but only from inspections that began after the present attempt was granted. Members of older versions
-/// do not report this.
+/// Like `choice`, but only from inspections that began after the present attempt was granted.
 fn confirmed_choice(view: &View<'_>) -> Result<MemberName, Reason> {
     let inspected_in = |name: &MemberName| match view.peers.get(name) {
         _ if *name == view.me => view.local.inspected_in,
         peer => peer?.facts.inspected_in,
     };
-    let outdated = view.state.members.iter().find(|(name, member)| {
-        member.feature_level >= V0_3_0 && inspected_in(name) != view.state.bootstrap.attempt()
-    });
-    match outdated {
-        Some((name, _)) => Err(Reason::BootstrapAwaitsReport(name.clone())),
+    let attempt = view.state.bootstrap.attempt();
+    match view.state.members.keys().find(|name| inspected_in(name) != attempt) {
+        Some(name) => Err(Reason::BootstrapAwaitsReport(name.clone())),
         None => choice(view),
     }
 }

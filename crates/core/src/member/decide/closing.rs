@@ -13,7 +13,6 @@ use crate::cluster::election::{Count, count};
 use crate::cluster::peer::{PeerData, PeerView};
 use crate::cluster::{Election, OpenReason};
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
-use crate::level::V0_3_0;
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;
 use crate::member::view::{DataView, View};
@@ -63,7 +62,7 @@ pub(super) fn close(view: &View<'_>, open: &Election) -> Decision {
         epoch: open.epoch,
         waited_ms: u64::try_from(waited).unwrap_or(u64::MAX),
         missing: without_ballot(view, open).cloned().collect(),
-        expected: (view.state.feature_level >= V0_3_0).then(|| winner.clone()),
+        expected: Some(winner.clone()),
         at: WallTime::default(),
     });
     Decision::act(Action::Propose(Box::new(command)), Reason::ClosesElection(winner))

@@ -12,7 +12,6 @@ use crate::cluster::election::fetch::{Donor, Fetch, candidates, may_help};
 use crate::cluster::peer::PeerData;
 use crate::cluster::{Election, Ineligible, Verdict};
 use crate::ids::{DataId, Lsn, MemberName, Position};
-use crate::level::V0_5_0;
 use crate::member::action::{Action, Decision};
 use crate::member::fetch::Need;
 use crate::member::reason::Reason;
@@ -33,7 +32,7 @@ struct Offer<'a> {
 
 /// `None` if the election need not wait for WAL, or not any longer.
 pub(super) fn decide(view: &View<'_>, open: &Election, count: &Count) -> Option<Decision> {
-    if view.state.feature_level < V0_5_0 || !safety_rules().fetches_wal || !may_help(count) {
+    if !safety_rules().fetches_wal || !may_help(count) {
         return None;
     }
     let need = need(view, open, count);

@@ -7,7 +7,6 @@ use crate::cluster::LeaderRecord;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;
 use crate::ids::BootInstant;
-use crate::level::V0_6_0;
 use crate::member::action::{Action, Decision};
 use crate::member::health::{Failing, Symptom};
 use crate::member::reason::Reason;
@@ -135,7 +134,7 @@ fn failovers_in_vain(view: &View<'_>, record: &LeaderRecord, failing: &Failing) 
 /// that the settings forbid. A synchronous standby that cannot lead still votes, and passes its WAL on.
 fn has_successor(view: &View<'_>, record: &LeaderRecord) -> bool {
     let state = view.state;
-    if state.feature_level < V0_6_0 || state.pause_wanted {
+    if state.pause_wanted {
         return false;
     }
     if state.may_be_synchronous() && !sync::has_election_quorum_without_me(view, |_| true) {

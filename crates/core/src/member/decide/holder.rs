@@ -14,7 +14,6 @@ use crate::cluster::command::{Command, Release};
 use crate::cluster::election::eligibility::{Evidence, why_ineligible};
 use crate::cluster::history::event::ReleaseReason;
 use crate::ids::{Lsn, MemberName, WallTime};
-use crate::level::V0_5_0;
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;
 use crate::member::view::{ClusterData, DataView, PgView, RunningPg, View};
@@ -183,7 +182,7 @@ fn may_be_replaced_after_fetch(view: &View<'_>) -> bool {
                 .recent_peer(name)
                 .is_some_and(|peer| peer.eligible && peer.facts.candidacy.is_some())
     };
-    state.feature_level >= V0_5_0 && !state.pause_wanted && state.members.keys().any(can_fetch)
+    !state.pause_wanted && state.members.keys().any(can_fetch)
 }
 
 /// PostgreSQL is stopped before its promotion, or crashed during it.

@@ -18,6 +18,7 @@ mod health;
 mod holder;
 mod interrupt;
 mod maintenance;
+mod outdated;
 mod replay;
 mod restarts;
 mod shutdown;
@@ -47,6 +48,9 @@ pub(crate) use standby_cluster::upstream as upstream_in_standby_cluster;
 pub(crate) use switchover::Unprepared;
 
 pub fn decide(view: &View<'_>) -> Decision {
+    if let Some(decision) = outdated::decide(view) {
+        return decision;
+    }
     let mut decision =
         checkpoint::add_if_due(view, maintenance::filter(view, decide_without_renewal(view)));
     decision.actions.extend(replay::must_unblock(view).then_some(Action::UnblockReplay));

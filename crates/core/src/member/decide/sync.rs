@@ -16,7 +16,6 @@ use crate::cluster::sync::{
 };
 use crate::cluster::{LeaderRecord, SyncRecord, SyncState, Tags};
 use crate::ids::{BootInstant, DataId, Lsn, MemberName, WallTime};
-use crate::level::V0_6_0;
 use crate::member::action::{Action, Decision};
 use crate::member::cascade::WalSource;
 use crate::member::reason::Reason;
@@ -304,10 +303,6 @@ fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) 
 /// Whether this standby reports that it tries in vain to stream. One that catches up, or hangs, does not.
 fn cannot_connect(view: &View<'_>, record: &LeaderRecord, name: &MemberName) -> bool {
     let Some(peer) = view.recent_peer(name) else { return false };
-    // An older version does not report this, so it is sufficient that the standby does not stream.
-    if view.state.members.get(name).is_some_and(|member| member.feature_level < V0_6_0) {
-        return peer.streaming_epoch != record.epoch;
-    }
     peer.facts.cannot_connect == Some(record.epoch) || !safety_rules().resigns_on_evidence
 }
 

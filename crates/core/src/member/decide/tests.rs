@@ -203,8 +203,6 @@ fn only_a_leader_that_serves_under_a_deadline_names_supporters() {
     assert!(!names_supporters(&state, |view| view.support.is_late = true));
     assert!(!names_supporters(&state, |view| view.support.steady.clear()));
     assert!(!names_supporters(&state, |view| view.agent.stopping = Stopping::Fast));
-    let with_older_member = ClusterState { feature_level: crate::level::V0_2_0, ..state.clone() };
-    assert!(!names_supporters(&with_older_member, |_| {}));
     state.leader.as_mut().unwrap().paused = true;
     assert!(!names_supporters(&state, |_| {}), "the renewal that ends maintenance mode");
 }

@@ -89,6 +89,8 @@ pub enum Detector {
     Record,
     Collation,
     Extensions,
+    /// Whether the cluster or the guard is too old for this version.
+    Version,
     NewHowdah,
     NewPostgres,
     Wraparound,

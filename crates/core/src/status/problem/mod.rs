@@ -407,7 +407,9 @@ pub enum Problem {
         what: String,
         remedy: String,
     },
-    ProgramReplaced(String),
+    /// The members that keep the feature level too low.
+    ClusterTooOld(Vec<MemberName>),
+    GuardTooOld,
     NoBackups,
     ClientsRejected,
     /// The files of `member` have other values for these keys than the running member.

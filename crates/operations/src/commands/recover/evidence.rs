@@ -8,7 +8,7 @@ use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::peer::PeerData;
 use howdah_core::cluster::recovery::Survivor;
 use howdah_core::status::{ClusterView, MemberState, MemberStatus};
-use howdah_core::{ClusterState, MemberName, NodeId, Position, Timeline, WallTime, level};
+use howdah_core::{ClusterState, MemberName, NodeId, Position, Timeline, WallTime};
 use howdah_node::{NodeHandle, clock};
 
 /// A member that answers.
@@ -102,7 +102,7 @@ pub(super) async fn archive(
     let mut best = FromArchive::default();
     for archived in &archives {
         if Some(archived.timeline()) == newest {
-            let found = compare(node, state, members, archived).await;
+            let found = compare(node, members, archived).await;
             best = std::cmp::max_by_key(best, found, |from_archive| {
                 (from_archive.replayed, from_archive.warnings.len())
             });
@@ -148,16 +148,10 @@ fn unreadable(why: &str) -> String {
     )
 }
 
-async fn compare(
-    node: &NodeHandle,
-    state: &ClusterState,
-    members: &[Answering],
-    archived: &Archived,
-) -> FromArchive {
+async fn compare(node: &NodeHandle, members: &[Answering], archived: &Archived) -> FromArchive {
     let statuses = || members.iter().filter_map(Answering::with_data);
     let replayable = |status: &MemberStatus| {
-        let end =
-            archived.continues(status.position).filter(|_| state.feature_level >= level::V0_4_0)?;
+        let end = archived.continues(status.position)?;
         (end.lsn.bytes_since(status.position.lsn) < status.backups.as_ref()?.free_bytes)
             .then_some(end)
     };

@@ -10,7 +10,7 @@ use howdah_core::cluster::operation::{AuditEnd, Operation, OperationError, Succe
 use howdah_core::cluster::succession::Rival;
 use howdah_core::status::ClusterView;
 use howdah_core::text::{Diagnostic, list};
-use howdah_core::{Audit, ClusterId, ClusterState, Command, Settings, WallTime, level};
+use howdah_core::{Audit, ClusterId, ClusterState, Command, Settings, WallTime};
 use howdah_node::{Proposer, clock};
 use howdah_rpc::control::{RecoverRequest, RecoverResponse};
 
@@ -23,8 +23,6 @@ impl ForAudit<Success> for RecoverResponse {
 }
 
 impl Perform for RecoverRequest {
-    /// The survivors may have been upgraded for this, while the lost members have kept the level down.
-    const LEVEL: u32 = level::V0_1_0;
     const NEEDS_MAJORITY: bool = false;
     type Done = RecoverResponse;
     type Error = OperationError;

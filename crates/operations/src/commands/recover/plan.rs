@@ -187,26 +187,23 @@ fn of_slots(state: &ClusterState, members: &[Answering], end: Position) -> Optio
 }
 
 fn of_lost_members(state: &ClusterState, plan: &RecoveryPlan) -> Vec<String> {
-    let then = match state.feature_level >= level::V0_4_0 {
-        true => "it then stops at the first contact, and you must choose one side",
-        false => "they are discarded at the first contact",
-    };
     let second_primary = format!(
-        "if {} can run without contact to a survivor, the old cluster can still accept writes; {then}",
+        "if {} can run without contact to a survivor, the old cluster can still accept writes; it then stops at \
+         the first contact, and you must choose one side",
         list(&plan.lost)
     );
     let is_old = |name: &&MemberName| {
-        state.any_member(name).is_some_and(|member| member.feature_level < level::V0_3_0)
+        state.any_member(name).is_some_and(|member| member.feature_level < level::PREVIOUS_LEVEL)
     };
     let old = plan.lost.iter().filter(is_old).map(|name| {
-        format!("{name} runs an older version, which does not notice a recovery; upgrade it before it starts again")
+        format!("{name} runs an older version, which may not notice a recovery; upgrade it before it starts again")
     });
     (!plan.lost.is_empty()).then_some(second_primary).into_iter().chain(old).collect()
 }
 
 fn of_survivor(state: &ClusterState, member: &Answering) -> Option<String> {
     let name = &member.survivor.name;
-    let is_candidate = member.with_data().is_some() && state.feature_level >= level::V0_4_0;
+    let is_candidate = member.with_data().is_some();
     if member.has_unusable_data() {
         Some(format!(
             "{name} cannot use its data now, so commits that only it has are lost; see `howdah doctor`"

@@ -19,7 +19,7 @@ use howdah_core::message::precise_duration;
 use howdah_core::progress::{Ending, Progress, ProgressStep};
 use howdah_core::status::ClusterView;
 use howdah_core::text::Diagnostic;
-use howdah_core::{ClusterState, EventDetail, level, millis};
+use howdah_core::{ClusterState, EventDetail, millis};
 use howdah_node::Seen;
 use howdah_pgdata::session::identifier;
 use howdah_pgdata::versions::NEWEST;
@@ -97,7 +97,6 @@ pub fn start(
     }
     let upgrade = Upgrade { local, request, from, to };
     Ok(match upgrade.request.dry_run {
-        true if state.feature_level < Upgrade::LEVEL => ended(Err(OperationError::MembersTooOld)),
         true => {
             async move { Progress::Checks(upgrade.examine().await.checks) }.into_stream().boxed()
         }
@@ -129,7 +128,6 @@ fn remark(run: &Run, text: String) {
 }
 
 impl Perform for Upgrade {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 
@@ -159,7 +157,6 @@ impl Perform for Upgrade {
 }
 
 impl Perform for Watch {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 

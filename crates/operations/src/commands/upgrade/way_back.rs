@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use howdah_backup::store;
+use howdah_core::MemberName;
 use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
@@ -11,7 +12,6 @@ use howdah_core::forecast::{Check, Precondition, first_unmet};
 use howdah_core::message::{duration, size};
 use howdah_core::status::ClusterView;
 use howdah_core::text::list;
-use howdah_core::{MemberName, level};
 use howdah_node::clock;
 
 use super::questions::{Question, ask};
@@ -80,7 +80,6 @@ fn discarded(view: &ClusterView<'_>, last: &Upgraded, keeper: &MemberName) -> St
 }
 
 impl Perform for Undo {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 
@@ -114,7 +113,6 @@ impl Finish {
 }
 
 impl Perform for Finish {
-    const LEVEL: u32 = level::V0_4_0;
     type Done = Success;
     type Error = OperationError;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_core::cluster::election::fetch::{Donor, Fetch};
-use howdah_core::level::V0_5_0;
+
 use howdah_core::member::host::Answer;
 use howdah_core::{BootInstant, ClusterState, MemberName};
 
@@ -66,7 +66,7 @@ impl Sim {
     /// Called in each step.
     pub(crate) fn observe_donors(&mut self) {
         let now = self.now;
-        let mut is_disturbed = self.faults_active || self.state.feature_level < V0_5_0;
+        let mut is_disturbed = self.faults_active;
         for (name, machine) in &self.machines {
             let is_steady = machine.can_send(now)
                 && now

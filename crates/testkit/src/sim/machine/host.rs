@@ -152,6 +152,8 @@ pub(crate) struct Guard {
     pub support: howdah_guard::support::Support,
     /// It answers no request until this time.
     pub hangs_until: BootInstant,
+    /// It is of a version whose messages the agent does not support.
+    pub is_old: bool,
 }
 
 impl Guard {

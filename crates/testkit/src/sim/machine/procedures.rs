@@ -115,7 +115,9 @@ impl Sim {
             (name.clone(), ReceivedStatus { status: Arc::new(status), at: report.received_at })
         });
         let witness = self.running_witness().map(|(member, node_id)| {
-            let status = Arc::new(MemberStatus { node_id, ..MemberStatus::default() });
+            let own = (me.clone(), agent.member.status().incarnation);
+            let receives = self.machines[me].connected(self.now).then(|| [own].into());
+            let status = Arc::new(MemberStatus { node_id, receives, ..MemberStatus::default() });
             (member, ReceivedStatus { status, at: self.now })
         });
         let peers = &received.chain(witness).collect::<BTreeMap<_, _>>();
@@ -147,7 +149,11 @@ impl Sim {
 
     fn add_facts(&self, status: &mut MemberStatus) -> Option<()> {
         let name = &status.member;
-        status.facts.is_working = self.machines.get(name)?.agent.as_ref()?.member.is_working();
+        let agent = self.machines.get(name)?.agent.as_ref()?;
+        let received =
+            agent.peers.iter().map(|(peer, report)| (peer.clone(), report.status.incarnation));
+        status.receives = Some(received.collect());
+        status.facts.is_working = agent.member.is_working();
         status.facts.settings_version = self.applied_by(name)?.settings_history.version();
         let pending =
             || (crate::sim::people::apply::LIBRARIES.to_owned(), PendingChange::parse("old->new"));

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::cluster::command::{UpsertMember, UpsertWitness};
-use howdah_core::level::V0_5_0;
+
 use howdah_core::member::Random;
 use howdah_core::{BootInstant, Command, FEATURE_LEVEL, MemberName, WallTime};
 
@@ -32,8 +32,7 @@ pub(crate) struct Rollout {
 impl Rollout {
     pub fn new(seed: u64, first_level: u32) -> Self {
         let mut random = Random(seed.rotate_left(32));
-        // Below this level, no election fetches WAL. The second promise therefore holds only after the upgrade.
-        let spares_one = first_level >= V0_5_0 && random.draw().is_multiple_of(4);
+        let spares_one = random.draw().is_multiple_of(4);
         let is_complete = first_level == FEATURE_LEVEL;
         Self {
             first_level,

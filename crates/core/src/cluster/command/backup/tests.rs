@@ -9,14 +9,14 @@ use crate::cluster::command::{
 use crate::cluster::upgrade::{Bundle, UpgradePlan};
 use crate::cluster::{Bootstrap, ClusterState, LeaderRecord, LeaseState, MemberRecord};
 use crate::ids::*;
-use crate::level::{FEATURE_LEVEL, V0_5_0, V0_6_0};
 use crate::text::Diagnostic;
 
 const START: Position = Position { timeline: Timeline(1), lsn: Lsn(100) };
 
 /// n1 leads in epoch 1, and has opened the archive at the time 0.
 fn cluster() -> ClusterState {
-    let mut state = ClusterState { feature_level: FEATURE_LEVEL, ..ClusterState::default() };
+    let mut state =
+        ClusterState { feature_level: crate::level::FEATURE_LEVEL, ..ClusterState::default() };
     state.members = ["n1", "n2", "n3"].map(|name| (name.into(), MemberRecord::default())).into();
     state.timelines.begin_with(Epoch(1), Timeline(1), &[]);
     let (holder, epoch) = ("n1".into(), Epoch(1));
@@ -136,8 +136,11 @@ fn the_upgrade_repeats_the_last_backup_if_it_was_incremental() {
         let slots =
             Slots { full: Some(WallTime(full)), incremental: Some(WallTime(10)), drill: None };
         run_due(&mut state, slots, 10, true);
-        state.feature_level = crate::level::V0_5_0;
-        state.members.values_mut().for_each(|member| member.feature_level = crate::level::V0_6_0);
+        state.feature_level = crate::cluster::earlier::Earlier::BackupsMayLackPages.last_level();
+        state
+            .members
+            .values_mut()
+            .for_each(|member| member.feature_level = crate::level::FEATURE_LEVEL);
         state.raise_feature_level();
         assert_eq!(run_due(&mut state, slots, 20, true), expected);
         state.raise_feature_level();
@@ -347,20 +350,18 @@ fn advance_upgrade(state: &mut ClusterState, id: u64, change: UpgradeChange) {
     assert!(!matches!(outcome, Outcome::Rejected(_)), "{outcome:?}");
 }
 
-/// At the earlier level, all members must forget it, because the members of that version do.
 #[test]
 fn a_foreign_timeline_is_known_again_after_an_upgrade_is_undone() {
-    for (feature_level, is_known) in [(V0_5_0, false), (V0_6_0, true)] {
-        let bootstrap = Bootstrap::Done { system_identifier: 1 };
-        let mut state = ClusterState { feature_level, bootstrap, ..cluster() };
-        let timeline = Timeline(18);
-        apply(&mut state, BackupCommand::AvoidTimeline { epoch: Epoch(1), timeline });
-        assert!(state.is_foreign_in_archive(timeline));
-        upgrade(&mut state);
-        assert!(!state.is_foreign_in_archive(timeline), "the new version has a new archive");
-        undo_upgrade(&mut state);
-        assert_eq!(state.is_foreign_in_archive(timeline), is_known, "level {feature_level}");
-    }
+    let bootstrap = Bootstrap::Done { system_identifier: 1 };
+    let mut state =
+        ClusterState { feature_level: crate::level::FEATURE_LEVEL, bootstrap, ..cluster() };
+    let timeline = Timeline(18);
+    apply(&mut state, BackupCommand::AvoidTimeline { epoch: Epoch(1), timeline });
+    assert!(state.is_foreign_in_archive(timeline));
+    upgrade(&mut state);
+    assert!(!state.is_foreign_in_archive(timeline), "the new version has a new archive");
+    undo_upgrade(&mut state);
+    assert!(state.is_foreign_in_archive(timeline));
 }
 
 #[test]

@@ -53,7 +53,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "a standby must be streaming and up to date, must not be fenced or have the tag nofailover, and must reach \
              a majority without the leader; with synchronous_mode, the synchronous standbys must be running"
         }
-        /// A node is being replaced, or a member has a version before 0.3.0.
+        /// A node is being replaced.
         TwoVoters = "two_voters", Warning, [PerMember], Problem::TwoVoters => {
             "the cluster has only two voters; the loss of either one stops it",
             "add a third member, which can be a witness, with `howdah member add`"

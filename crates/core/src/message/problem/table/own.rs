@@ -29,9 +29,15 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "another version of Howdah is installed, but not running",
             "run `howdah restart --agents`"
         }
-        /// The same for a member before version 0.3.0, on the machine where `howdah doctor` runs.
-        ProgramReplaced = "program_replaced", Warning, [PerMember], Problem::ProgramReplaced(path) => {
-            "{path} was replaced, but this member still runs the previous program",
+        /// See [From an earlier version](upgrade.md#from-an-earlier-version).
+        ClusterTooOld = "cluster_too_old", Error, [PerMember], Problem::ClusterTooOld(members) => {
+            let names = list(members);
+            "this member leaves PostgreSQL alone, because Howdah on {names} is older than 0.6.0",
+            "install 0.6.0 on this member and then on the others, or stop all members and start them with this version"
+        }
+        /// `howdah restart --agents` has kept the guard since that version.
+        GuardTooOld = "guard_too_old", Error, [PerMember], Problem::GuardTooOld => {
+            "this member leaves PostgreSQL alone, because its guard is of version 0.1.0",
             "on one member at a time, run `systemctl restart howdah && howdah ready --wait 120`"
         }
         NewPostgres = "new_postgres", Warning, [PerMember, LaterInPlannedWork],
