@@ -143,7 +143,7 @@ impl Cluster {
 
     /// Waits until the group has all its voters at the first site, and they respond.
     pub async fn wait_for_voters(&self) -> Result<()> {
-        let expected = howdah_core::cluster::voters::voters_for(
+        let expected = howdah_core::cluster::plans::voters::voters_for(
             self.with_witness().filter(|it| it.site.is_none()).count(),
         );
         wait_for(&format!("{expected} voters"), || async {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_backup::worker::election;
-use howdah_core::cluster::election::fetch::{Donor, Fetch};
+use howdah_core::cluster::plans::fetch::{Donor, Fetch};
 use howdah_core::member::host::Answer;
 use howdah_core::text::Diagnostic;
 use howdah_pgdata::files::{self, IoContext as _};

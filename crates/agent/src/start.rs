@@ -463,7 +463,9 @@ fn options(config: &Config, timings: Timings, access: &Access) -> Options {
 fn forward_guard_events(
     events: std::sync::mpsc::Receiver<Event>,
     inbox_sender: mpsc::UnboundedSender<LoopEvent>,
-    support: tokio::sync::watch::Sender<howdah_core::cluster::election::support::SupportReport>,
+    support: tokio::sync::watch::Sender<
+        howdah_core::cluster::rules::election::support::SupportReport,
+    >,
 ) {
     std::thread::spawn(move || {
         while let Ok(event) = events.recv() {

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::election::support::SupportReport;
+use howdah_core::cluster::rules::election::support::SupportReport;
 use howdah_core::procedure::{AskGuard, Withdrawal};
 use howdah_core::status::Detector;
 use howdah_core::text::Diagnostic;

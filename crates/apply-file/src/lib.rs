@@ -13,8 +13,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use howdah_config::desired::Desired;
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::applying::Stage;
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::status::{ClusterView, Detector, FileFacts};
 use howdah_core::text::{Diagnostic, clip};
 use howdah_core::{Problem, WallTime};

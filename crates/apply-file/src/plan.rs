@@ -6,7 +6,7 @@ use std::time::Duration;
 use howdah_config::desired::Desired;
 use howdah_core::cluster::activity::applying::{Changes, Stage};
 use howdah_core::cluster::activity::sequence::SequenceKind;
-use howdah_core::cluster::activity::{ActivityRequest, Ruling};
+use howdah_core::cluster::rules::activity::{ActivityRequest, Ruling};
 use howdah_core::cluster::upgrade::WayBack;
 use howdah_core::forecast::first_unmet;
 use howdah_core::message::ProblemCode;
@@ -220,7 +220,7 @@ fn must_restart(view: &ClusterView<'_>, now: WallTime) -> Result<bool, Obstacle>
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::cluster::sync::choose::Mode;
+    use howdah_core::cluster::sync::Mode;
     use howdah_core::status::{FileFacts, PendingChange, Readiness};
     use howdah_testkit::situations::Situation;
 

@@ -1,7 +1,7 @@
 //! The steps that change the pods and the volumes of a release of the chart.
 
 use howdah_core::MemberName;
-use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::forecast::first_unmet;
 use howdah_core::status::ClusterView;
 use howdah_node::clock;

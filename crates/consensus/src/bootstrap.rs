@@ -18,7 +18,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use howdah_core::MemberName;
 use howdah_core::cluster::membership::JoinRefusal;
-use howdah_core::cluster::succession::{Addresses, Standing, Succession, awaited_before_founding};
+use howdah_core::cluster::plans::succession::{
+    Addresses, Standing, Succession, awaited_before_founding,
+};
 use howdah_rpc::raft::{HelloResponse, JoinRequest, JoinResponse};
 use openraft::error::{InitializeError, RaftError};
 use tokio::time::{Instant, sleep};

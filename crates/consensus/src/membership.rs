@@ -1,6 +1,6 @@
 //! Adds nodes to the group and removes them. Only the Raft leader does this, with one change at a time.
 //!
-//! A new node is first a learner. [`howdah_core::cluster::voters`] determines which nodes vote. The id of a removed node is never
+//! A new node is first a learner. [`howdah_core::cluster::plans::voters`] determines which nodes vote. The id of a removed node is never
 //! accepted again: it is one of the tombstones in the replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use std::time::Duration;
 use howdah_core::cluster::command::{FoundGroup, RetireNode};
 
 use howdah_core::cluster::membership::JoinRefusal;
-use howdah_core::cluster::voters::{self, Contact, Node, VoterStep};
+use howdah_core::cluster::plans::voters::{self, Contact, Node, VoterStep};
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterId, Command, MemberName, NodeId};
 use howdah_rpc::raft::{JoinRequest, JoinResponse};

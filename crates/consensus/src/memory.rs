@@ -6,7 +6,7 @@
 use std::io;
 use std::path::Path;
 
-use howdah_core::cluster::succession::Addresses;
+use howdah_core::cluster::plans::succession::Addresses;
 use howdah_core::{ClusterState, MemberName, NodeId};
 use serde::{Deserialize, Serialize};
 

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::join_all;
-use howdah_core::cluster::recovery::NewGroup;
-use howdah_core::cluster::succession::LastEntry;
+use howdah_core::cluster::plans::recovery::NewGroup;
+use howdah_core::cluster::recovery::LastEntry;
 use howdah_core::options::raft::ADOPT;
 use howdah_core::{ClusterId, ClusterState, MemberName, NodeId, WallTime};
 use howdah_rpc::channel::refused_certificate;

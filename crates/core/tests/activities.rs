@@ -6,11 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use howdah_core::cluster::activity::ActivityRequest;
-use howdah_core::cluster::activity::ActivityRequest::*;
-use howdah_core::cluster::activity::{Activity, Ruling};
-use howdah_core::cluster::recovery::RecoveryPlan;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::plans::recovery::RecoveryPlan;
+use howdah_core::cluster::rules::activity::ActivityRequest::*;
+use howdah_core::cluster::rules::activity::{Activity, ActivityRequest, Ruling};
+use howdah_core::cluster::sync::Mode;
 use howdah_testkit::short_or_long;
 use howdah_testkit::sim::standby_cluster::of_standby_cluster;
 use howdah_testkit::sim::trial::{Disturbance, FOR_GOOD};
@@ -19,7 +18,7 @@ use howdah_testkit::situations::assert_golden;
 
 const INTRODUCTION: &str = "# Operations that exclude each other
 
-<!-- Generated from crates/core/src/cluster/activity/. To update: UPDATE_GOLDENFILES=1 cargo nextest run -p howdah-core activities:: -->
+<!-- Generated from crates/core/src/cluster/rules/activity/. To update: UPDATE_GOLDENFILES=1 cargo nextest run -p howdah-core activities:: -->
 
 Each section names an activity, and the requests that it refuses or that end it. It permits all others, although their own
 preconditions still apply. `--dry-run` gives the same answer as the command. No activity refuses `howdah failover`.

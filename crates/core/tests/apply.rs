@@ -4,10 +4,11 @@
 use std::collections::BTreeSet;
 
 use howdah_core::cluster::activity::applying::{Changes, Stage};
-use howdah_core::cluster::command::{BeginApply, ChangeSettings, RemoveMember};
+use howdah_core::cluster::command::{BeginApply, RemoveMember};
 use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::operation::{Operation, OperationError, WaitingFor};
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::settings_history::ChangeSettings;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::forecast::first_unmet;
 use howdah_core::procedure::{Next, Runner};
 use howdah_core::provision::{Objects, Role};

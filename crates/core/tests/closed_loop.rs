@@ -10,7 +10,7 @@ use std::convert::identity;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::level::PREVIOUS_LEVEL;
 
 use howdah_core::Settings;

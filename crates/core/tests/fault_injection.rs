@@ -4,7 +4,7 @@
 // tier: gate
 
 use howdah_core::Settings;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};
 use howdah_testkit::golden::Golden;
 use howdah_testkit::sim::Sim;

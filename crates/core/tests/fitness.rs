@@ -6,8 +6,8 @@ use howdah_core::cluster::Unfit;
 use howdah_core::cluster::activity::sequence::{
     Sequence, SequenceKind, SequenceStep, SequenceTask,
 };
-use howdah_core::cluster::backup::schedule::{RunnerCandidate, runner};
-use howdah_core::cluster::election::fitness::Findings;
+use howdah_core::cluster::fitness::Findings;
+use howdah_core::cluster::plans::backup_schedule::{RunnerCandidate, runner};
 use howdah_core::forecast::{Check, first_unmet};
 use howdah_core::procedure::{CurrentStep, Next, Runner};
 use howdah_core::status::{AgentFacts, OwnSettings, OwnValue, SettingSource};
@@ -193,9 +193,9 @@ fn a_difference_of_the_settings_names_the_commands_that_end_it() {
         (
             &[("work_mem", "8MB", AlterSystem)],
             &[],
-            "unless this is intended, run `howdah edit-config -p work_mem=8MB`",
+            "unless this is intended, run `howdah edit-config -p 'work_mem=8MB'`",
         ),
-        (&archive, &[], r"run `howdah edit-config -p 'archive_command=cp %p '\''/a b'\'''`"),
+        (&archive, &[], r#"run `howdah edit-config -p "archive_command=cp %p '/a b'"`"#),
         (
             &[],
             &[("timezone", "UTC", AlterSystem)],

@@ -6,7 +6,7 @@ use howdah_core::cluster::activity::sequence::{
     Sequence, SequenceKind, SequenceStep, SequenceTask, StepStart,
 };
 use howdah_core::cluster::command::{BeginSequence, BeginStep, EndStep, ExtendSequence};
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::procedure::{CurrentStep, Runner};
 use howdah_core::status::CopyProgress;
 use howdah_core::{

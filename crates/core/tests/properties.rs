@@ -8,7 +8,7 @@ use howdah_core::cluster::command::{
     Reclaim, RecordTimeline, Release, Renew, RequestSwitchover, SetFence, SetPause, TransferLease,
     UpsertMember,
 };
-use howdah_core::cluster::election::{self, count};
+use howdah_core::cluster::rules::election::{self, count};
 use howdah_core::{
     Ballot, ClusterId, ClusterState, Command, DataId, Epoch, HistoryEntry, Incarnation,
     LeaderRecord, LeaseState, Lsn, MemberName, MemberRecord, NodeId, Nonce, OpenReason, Outcome,

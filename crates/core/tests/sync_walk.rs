@@ -13,9 +13,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use howdah_core::DataId;
-use howdah_core::cluster::sync::{
-    CommitQuorum, Configured, ElectionQuorum, QuorumStep, Recorded, Standby, next,
-};
+use howdah_core::cluster::plans::quorum_change::{Configured, QuorumStep, Recorded, next};
+use howdah_core::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
 
 const STANDBYS: usize = 3;
 

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use howdah_core::Settings;
-use howdah_core::cluster::activity::ActivityRequest;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::rules::activity::ActivityRequest;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::cluster::upgrade::WayBack;
 use howdah_testkit::short_or_long;
 use howdah_testkit::sim::Fault::{AgentCrash, Isolation, Lag, MachineCrash};

@@ -11,7 +11,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use howdah_core::cluster::election::support::{SupportReport, Terms};
+use howdah_core::cluster::rules::election::support::SupportReport;
+use howdah_core::cluster::support::Terms;
 use howdah_core::{BootInstant, ClusterId, Epoch, Incarnation, MemberName, NodeId};
 use serde::{Deserialize, Serialize};
 

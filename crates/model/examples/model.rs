@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use howdah_core::Settings;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::member::Random;
 use howdah_model::explore::explore;
 use howdah_model::{Budget, Clocks};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::cluster::command::{Renew, Withdraw};
-use howdah_core::cluster::election::support::Terms;
+use howdah_core::cluster::support::Terms;
 use howdah_core::safety_rules::{SafetyRules, safety_rules};
 use howdah_core::{BootInstant, Command, Epoch, Incarnation, Nonce, Settings, WallTime};
 use howdah_guard::support::promise::{Backing, Beat, Margins, Promise};

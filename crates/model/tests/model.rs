@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 
 use howdah_core::{FEATURE_LEVEL, Settings};
 use howdah_model::explore::{Counts, Explored, explore};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use howdah_core::Settings;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};
 use howdah_model::explore::explore;
 use howdah_model::support::Supporters;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_consensus::Apart;
-use howdah_core::cluster::succession::Succession;
+use howdah_core::cluster::plans::succession::Succession;
 use howdah_core::status::Detector;
 use howdah_core::status::problem::Side;
 use howdah_core::text::Diagnostic;

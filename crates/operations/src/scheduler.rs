@@ -5,10 +5,10 @@ mod restarts;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Scheduled, ScheduledPlan};
 use howdah_core::cluster::command::Unschedule;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::forecast::uncopied_slots;
 use howdah_core::report::FailbackWatch;
 use howdah_core::status::{ClusterView, Detector, Failback, FailbackStage, ProblemStore as _};

@@ -103,8 +103,8 @@ fn collect_sentences(value: &Value, found: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
+    use howdah_core::cluster::history::Format1Text;
     use howdah_core::cluster::history::event::Event;
-    use howdah_core::cluster::history::format1::Format1Text;
     use howdah_core::{Epoch, EventKind, MemberName, WallTime};
 
     use super::*;

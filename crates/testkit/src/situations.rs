@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use howdah_core::cluster::backup::{Archive, BACKUP, BackupProblem, Done, Ended, Run};
 use howdah_core::cluster::command::{SetFence, SetPause};
-use howdah_core::cluster::election::support::{Support, Terms};
 use howdah_core::cluster::history::journal::OutageCause;
+use howdah_core::cluster::support::{Support, Terms};
 use howdah_core::member::view::WaitingCommits;
 use howdah_core::status::problem::{VacuumObstacle, Volume, VolumeState};
 use howdah_core::status::{

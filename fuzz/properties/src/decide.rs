@@ -127,7 +127,7 @@ fn view<'a>(draw: &mut Draw<'_>, situation: &'a Situation) -> View<'a> {
         },
         local: local(draw, situation),
         peers,
-        support: howdah_core::cluster::election::support::SupportReport {
+        support: howdah_core::cluster::rules::election::support::SupportReport {
             is_late: draw.flag(),
             ..Default::default()
         },

@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod cluster;
 mod crates;
 mod documentation;
 mod modules;

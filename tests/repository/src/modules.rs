@@ -7,7 +7,7 @@ use crate::{assert_none, files, is_name_character, picture, product_crates, read
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// The first name of each path that follows `prefix`, including those in a group such as `{a, b::{c, d}}`.
-fn names_after(prefix: &str, code: &str) -> Vec<String> {
+pub fn names_after(prefix: &str, code: &str) -> Vec<String> {
     let first_name =
         |path: &str| path.trim().chars().take_while(|c| is_name_character(*c)).collect();
     let mut names = Vec::new();
@@ -24,6 +24,12 @@ fn names_after(prefix: &str, code: &str) -> Vec<String> {
         }
     }
     names
+}
+
+/// The text without its comments and its unit tests.
+pub fn product_code(text: &str) -> String {
+    let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+    product.lines().filter(|line| !line.trim().starts_with("//")).collect()
 }
 
 /// The module behind each name that `lib.rs` re-exports.
@@ -47,8 +53,7 @@ fn graph(sources: &[(String, String)]) -> Graph {
     for (path, text) in sources.iter().filter(|(path, _)| is_module(path)) {
         let parts: Vec<&str> =
             path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        let code: String = product.lines().filter(|line| !line.trim().starts_with("//")).collect();
+        let code = product_code(text);
         let to_root = "super::".repeat(parts.len());
         let used = names_after("crate::", &code).into_iter().chain(names_after(&to_root, &code));
         let used = used.map(|name| exported.get(&name).cloned().unwrap_or(name));

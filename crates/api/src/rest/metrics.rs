@@ -9,7 +9,7 @@ mod server;
 use std::fmt::Write as _;
 
 use howdah_core::Lsn;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::status::{ClusterView, MemberReport, MemberState, ReplicationState};
 use howdah_core::text::plain;
 use howdah_postgres::check_results::statistics::Statistics;

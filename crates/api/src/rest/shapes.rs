@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use howdah_config::{HostPort, KNOWN_TAGS};
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{
     ClusterView, MemberReport, MemberState, PendingChange, ScheduledKind, WalSender,

@@ -5,8 +5,7 @@ mod patroni;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::cluster::sync::choose::Mode;
-use howdah_core::cluster::sync::{ElectionQuorum, Standby};
+use howdah_core::cluster::sync::{ElectionQuorum, Mode, Standby};
 use howdah_core::status::{ClusterView, MemberStatus, RaftStatus, ReceivedStatus};
 use howdah_core::{
     BootInstant, Bootstrap, ClusterState, DataId, Epoch, LeaderRecord, LeaseState, MemberName,

@@ -7,7 +7,7 @@ use futures::stream::FuturesUnordered;
 use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::Archive;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::election::fetch::Fetch;
+use howdah_core::cluster::plans::fetch::Fetch;
 use howdah_core::member::host::Answer;
 use howdah_core::{Lsn, Position};
 use howdah_node::NodeHandle;

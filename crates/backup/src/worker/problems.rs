@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use howdah_config::sections::backup::BackupConfig;
-use howdah_core::cluster::backup::schedule::ATTEMPTS;
 use howdah_core::cluster::backup::stores::StoreName;
 use howdah_core::cluster::backup::{BACKUP, BackupProblem, Done, Ended, StoreTask};
+use howdah_core::cluster::plans::backup_schedule::ATTEMPTS;
 use howdah_core::status::{ClusterView, Detector};
 use howdah_core::text::Diagnostic;
 use howdah_core::{ClusterState, MemberName, Problem};

@@ -1,9 +1,9 @@
 //! The leader begins the scheduled tasks, and ends those whose runner has disappeared.
 
 use howdah_config::sections::backup::{BackupConfig, Schedule};
-use howdah_core::cluster::activity::ActivityRequest;
-use howdah_core::cluster::backup::schedule::{self, RunnerCandidate, Slots};
 use howdah_core::cluster::backup::{BackupCommand, Run, StoreTask};
+use howdah_core::cluster::plans::backup_schedule::{self, RunnerCandidate, Slots};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::status::{BackupFacts, ClusterView};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, MemberName, WallTime};
@@ -71,7 +71,7 @@ pub fn choose_runner(
             name,
         })
     });
-    Some(schedule::runner(view.state, standbys.collect(), leader, attempt))
+    Some(backup_schedule::runner(view.state, standbys.collect(), leader, attempt))
 }
 
 impl Worker {
@@ -137,7 +137,7 @@ impl Worker {
         // A task in a store that fails would only delay the tasks of a store that works.
         let all_fail = !backups.archives().any(|archive| view.store_works(archive));
         let usable = open.filter(|(archive, _)| all_fail || view.store_works(archive));
-        let (archive, due) = schedule::next(backups, usable, at).filter(|_| is_permitted)?;
+        let (archive, due) = backup_schedule::next(backups, usable, at).filter(|_| is_permitted)?;
         // A further attempt would fail at once, and none would be left when the store accepts WAL again.
         let facts = view.store_facts(view.me, &archive.destination);
         if due.attempt > 1 && facts.is_some_and(|facts| facts.archive_error.is_some()) {

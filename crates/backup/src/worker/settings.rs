@@ -5,7 +5,7 @@ use std::time::Duration;
 use howdah_config::cluster::{self, FromStore};
 use howdah_core::Epoch;
 use howdah_core::cluster::backup::BackupCommand;
-use howdah_core::cluster::command::ChangeSettings;
+use howdah_core::cluster::settings_history::ChangeSettings;
 use howdah_core::status::ClusterView;
 use howdah_core::text::clip;
 use howdah_node::{Proposer, clock};

@@ -303,7 +303,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use howdah_config::Config;
-    use howdah_core::cluster::sync::choose::Mode;
+    use howdah_core::cluster::sync::Mode;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Warns of cluster-wide parameters that the members would accept, but not use as they are written.
 
 use howdah_core::Settings;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_pgdata::conf::settings::{PgSettings, overruled, replaces_tls};
 use howdah_pgdata::versions::OLDEST;
 

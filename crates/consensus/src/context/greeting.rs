@@ -1,4 +1,4 @@
-//! Greetings between nodes, and what follows from them. [`howdah_core::cluster::succession`] has the rules.
+//! Greetings between nodes, and what follows from them. [`howdah_core::cluster::plans::succession`] has the rules.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use howdah_core::cluster::succession::{Greeting, Own, Reaction, Rival, Standing, Succession};
+use howdah_core::cluster::plans::succession::{
+    Greeting, Own, Reaction, Rival, Standing, Succession,
+};
 use howdah_core::{ClusterId, MemberName, NodeId, WallTime};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

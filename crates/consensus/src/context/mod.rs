@@ -13,7 +13,7 @@ use std::time::Duration;
 use greeting::Heard;
 use howdah_core::ClusterState;
 use howdah_core::cluster::membership::JoinRefusal;
-use howdah_core::cluster::succession::LastEntry;
+use howdah_core::cluster::recovery::LastEntry;
 use howdah_rpc::channel::{BadAddress, between_members};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, HelloRequest, HelloResponse};

@@ -12,7 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use howdah_core::cluster::succession::Rival;
+use howdah_core::cluster::plans::succession::Rival;
 use howdah_core::options::raft::{ADOPT, SOCKET};
 use howdah_os::files::sync_dir;
 use serde::{Deserialize, Serialize};

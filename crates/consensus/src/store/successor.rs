@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::{fs, io};
 
-use howdah_core::cluster::succession::Succession;
+use howdah_core::cluster::plans::succession::Succession;
 use howdah_core::{ClusterState, NodeId};
 use howdah_os::files::{self, sync_dir};
 use openraft::Membership;

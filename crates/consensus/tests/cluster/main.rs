@@ -8,10 +8,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use howdah_consensus::{Fatal, ProposeError, Proposed};
-use howdah_core::cluster::command::{MembersTooOld, RecordIncident, RetireNode, UpsertMember};
-use howdah_core::cluster::history::incident::Incident;
+use howdah_core::cluster::command::{MembersTooOld, RetireNode, UpsertMember};
 use howdah_core::cluster::membership::JoinRefusal;
-use howdah_core::text::Diagnostic;
 use howdah_core::{Command, NodeId, Outcome, WallTime};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, JoinRequest, JoinResponse};

@@ -1,40 +1,16 @@
 //! What all members agree on: the replicated state, the commands that change it, and the rules that they follow.
+//!
+//! Each part imports only from those before it (docs/architecture.md):
+//!
+//! 1. `state`: what is stored. Its names are those of this module.
+//! 2. [`earlier`]: what is needed to replay the logs of earlier releases.
+//! 3. [`rules`]: what `apply` decides. All members must get the same result, also in a replay.
+//! 4. [`plans`]: what a member calculates before it proposes a command. No plan is replayed.
 
-pub mod access_control;
-pub mod activity;
-pub(crate) mod apply;
-pub mod backup;
-pub mod command;
 pub mod earlier;
-pub mod election;
-pub mod history;
-pub mod lineage;
-pub mod membership;
-pub mod migration;
-pub mod operation;
-pub mod peer;
-pub mod record;
-pub mod recovery;
-pub mod settings;
-pub mod settings_history;
-pub mod sites;
-pub mod standby_cluster;
-pub mod state;
-pub mod succession;
-pub mod sync;
-pub mod tags;
-pub mod upgrade;
-pub mod voters;
+pub mod plans;
+pub mod rules;
+mod state;
 
-pub use history::event::{Event, EventDetail, EventKind};
-
-pub use access_control::{Audit, Token, TokenRole};
-pub use command::{Command, Outcome, Rejection};
-pub use election::eligibility::Ineligible;
-pub use election::fitness::Unfit;
-pub use lineage::{LogPosition, Timelines};
-pub use operation::{AuditEnd, Operation, OperationError};
-pub use record::*;
-pub use settings::*;
-pub use state::{ClusterState, SyncRecord, SyncState};
-pub use tags::*;
+pub use rules::command::{self, Command};
+pub use state::*;

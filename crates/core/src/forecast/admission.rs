@@ -2,8 +2,8 @@
 
 use super::preconditions::check;
 use super::{Check, CheckDetail, Precondition};
-use crate::cluster::activity::{Activity, ActivityRequest, Ruling};
 use crate::cluster::operation::Unhealthy;
+use crate::cluster::rules::activity::{Activity, ActivityRequest, Ruling};
 use crate::cluster::standby_cluster::StandbyRefusal;
 use crate::cluster::{ClusterState, OperationError};
 use crate::text::Diagnostic;

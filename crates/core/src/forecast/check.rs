@@ -1,9 +1,8 @@
 //! The preconditions of an operation, as `--dry-run` lists them.
 
-use crate::cluster::activity::Activity;
-use crate::cluster::command::Rejection;
-use crate::cluster::election::eligibility::{Ineligible, Requirement};
-use crate::cluster::{OperationError, Unfit};
+use crate::cluster::rules::activity::Activity;
+use crate::cluster::rules::election::eligibility::Requirement;
+use crate::cluster::{Ineligible, OperationError, Rejection, Unfit};
 use crate::ids::MemberName;
 use crate::status::{LeftBehind, SettingDifferences};
 

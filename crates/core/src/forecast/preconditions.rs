@@ -1,14 +1,15 @@
 //! The preconditions of a switchover, a failover and a drill, as `--dry-run` lists them.
 
 use super::{Check, CheckDetail, PossibleLoss, Precondition};
-use crate::cluster::activity::ActivityRequest;
+use crate::cluster::Ineligible;
 use crate::cluster::backup::StoreTask;
-use crate::cluster::election::eligibility::{
-    Evidence, Ineligible, Requirement, backlog_steps, is_nearly_ready, preferred_candidate,
-};
-use crate::cluster::election::protection::Protection;
 use crate::cluster::history::journal::DrillKind;
 use crate::cluster::operation::{OperationError, Unhealthy};
+use crate::cluster::rules::activity::ActivityRequest;
+use crate::cluster::rules::election::eligibility::{
+    Evidence, Requirement, backlog_steps, is_nearly_ready, preferred_candidate,
+};
+use crate::cluster::rules::election::protection::Protection;
 use crate::ids::MemberName;
 use crate::status::{ClusterView, LeftBehind, MemberReport, MemberState};
 

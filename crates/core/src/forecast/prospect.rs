@@ -1,7 +1,9 @@
 //! What the cluster can do after a change of its members, once all of them are healthy.
 
-use crate::cluster::recovery::{NewGroup, RecoveryPlan};
-use crate::cluster::{Ballot, ClusterState, Election, OpenReason, election, voters};
+use crate::cluster::plans::recovery::{NewGroup, RecoveryPlan};
+use crate::cluster::plans::voters;
+use crate::cluster::rules::election;
+use crate::cluster::{Ballot, ClusterState, Election, OpenReason};
 use crate::ids::{MemberName, Position};
 
 #[derive(Clone, Debug, PartialEq, Eq)]

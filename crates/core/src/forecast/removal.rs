@@ -2,11 +2,12 @@
 
 use super::preconditions::{check, first_unmet};
 use super::{Check, CheckDetail, Precondition};
-use crate::cluster::activity::ActivityRequest;
 use crate::cluster::activity::applying::Changes;
 use crate::cluster::membership::MembershipRefusal;
+use crate::cluster::plans::voters;
+use crate::cluster::rules::activity::ActivityRequest;
 use crate::cluster::sites::SITE;
-use crate::cluster::{ClusterState, MemberRecord, OperationError, Tags, voters};
+use crate::cluster::{ClusterState, MemberRecord, OperationError, Tags};
 use crate::ids::MemberName;
 use crate::status::ClusterView;
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::preconditions::check;
 use super::{Check, CheckDetail, PossibleLoss, Precondition};
-use crate::cluster::election::eligibility::Requirement;
-use crate::cluster::election::protection::Protection;
 use crate::cluster::operation::{OperationError, SiteRefusal};
+use crate::cluster::rules::election::eligibility::Requirement;
+use crate::cluster::rules::election::protection::Protection;
 use crate::ids::MemberName;
 use crate::status::{ClusterView, Problem};
 

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use crate::cluster::election::eligibility::{Evidence, why_ineligible};
-use crate::cluster::election::protection::Protection;
-use crate::cluster::election::{Count, count};
-use crate::cluster::peer::PeerData;
+use crate::cluster::rules::election::eligibility::{Evidence, why_ineligible};
+use crate::cluster::rules::election::protection::Protection;
+use crate::cluster::rules::election::{Count, count};
+use crate::cluster::rules::peer::PeerData;
 use crate::cluster::{Ballot, Election, Ineligible, OpenReason};
 use crate::ids::MemberName;
 use crate::status::ClusterView;

@@ -5,7 +5,7 @@
 //! lease of this epoch is valid. Each action can be repeated after a crash at any point. The actions of one decision
 //! begin in their order.
 
-use crate::cluster::election::fetch::Fetch;
+use crate::cluster::plans::fetch::Fetch;
 use crate::cluster::sync::CommitQuorum;
 use crate::cluster::{Command, Ineligible};
 use crate::ids::{BootInstant, Epoch, Incarnation, MemberName, Position, Timeline};
@@ -21,7 +21,7 @@ pub enum Action {
         /// is proposed, the guard gets a deadline.
         paused: bool,
         /// The terms of support after this renewal. The guard enforces new ones before they are proposed.
-        support: Option<crate::cluster::election::support::Terms>,
+        support: Option<crate::cluster::support::Terms>,
     },
     /// Propose a command for the replicated log.
     Propose(Box<Command>),

@@ -10,7 +10,7 @@ use super::{Member, replaces_data};
 use crate::cluster::ClusterState;
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, ProposalKind, Renew};
-use crate::cluster::election::support::Terms;
+use crate::cluster::support::Terms;
 use crate::ids::{DataId, Epoch, Nonce};
 use crate::member::action::Action;
 use crate::member::view::DataView;

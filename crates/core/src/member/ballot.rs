@@ -2,8 +2,8 @@
 
 use super::Member;
 use super::task::Found;
-use crate::cluster::election::eligibility::{Ineligible, backlog_steps};
-use crate::cluster::{Ballot, Verdict};
+use crate::cluster::rules::election::eligibility::backlog_steps;
+use crate::cluster::{Ballot, Ineligible, Verdict};
 use crate::ids::{Epoch, Position};
 use crate::member::view::Replay;
 

@@ -3,7 +3,7 @@
 //! A standby streams from another one only while that one is on the leader's timeline. That member has then promised the
 //! leader's epoch, so it can never be the primary of an older one, and the promise of the first standby holds.
 
-use crate::cluster::peer::PeerView;
+use crate::cluster::rules::peer::PeerView;
 use crate::cluster::settings_history::SlotState;
 use crate::cluster::{ClusterState, Tags};
 use crate::ids::MemberName;

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use super::identity::Identity;
 use crate::cluster::activity::job::Job;
-use crate::cluster::election::fetch::Fetch;
-use crate::cluster::election::support::{SupportReport, Terms};
-use crate::cluster::peer::PeerView;
+use crate::cluster::plans::fetch::Fetch;
+use crate::cluster::rules::election::support::SupportReport;
+use crate::cluster::rules::peer::PeerView;
+use crate::cluster::support::Terms;
 use crate::cluster::sync::{CommitQuorum, Standby};
 use crate::cluster::{Ballot, ClusterState, Command};
 use crate::ids::{

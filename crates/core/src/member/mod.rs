@@ -33,8 +33,8 @@ use std::time::Duration;
 
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::ProposalKind;
-use crate::cluster::election::support::SupportReport;
-use crate::cluster::peer::PeerView;
+use crate::cluster::rules::election::support::SupportReport;
+use crate::cluster::rules::peer::PeerView;
 use crate::cluster::{ClusterState, LeaderRecord};
 use crate::ids::{BootInstant, ClusterId, Epoch, MemberName, NodeId, Position};
 use crate::member::action::{Action, Decision};

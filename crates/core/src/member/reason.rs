@@ -120,7 +120,7 @@ pub enum Reason {
     ElectionBlocked(Rejection),
     /// The election waits until a candidate, which can be this member, has fetched WAL.
     AwaitsWal {
-        fetch: Box<crate::cluster::election::fetch::Fetch>,
+        fetch: Box<crate::cluster::plans::fetch::Fetch>,
         need: super::fetch::Need,
     },
     Paused,

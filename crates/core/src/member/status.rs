@@ -8,7 +8,7 @@ use super::{Identity, Member};
 use crate::cluster::Ballot;
 use crate::cluster::activity::job::Job;
 use crate::cluster::operation::LocalRefusal;
-use crate::cluster::peer::{PeerData, PeerFacts, PeerView, Restart};
+use crate::cluster::rules::peer::{PeerData, PeerFacts, PeerView, Restart};
 use crate::ids::{Epoch, HistoryEntry, Incarnation, Position, Timeline};
 use crate::member::action::{Action, Decision};
 use crate::member::decide::newest_ancestors;

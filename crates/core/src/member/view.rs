@@ -12,7 +12,7 @@ use super::postgres::checkpoints::Checkpoints;
 use crate::cluster::ClusterState;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;
-use crate::cluster::peer::PeerView;
+use crate::cluster::rules::peer::PeerView;
 use crate::cluster::sync::{CommitQuorum, Standby};
 use crate::ids::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline,
@@ -30,7 +30,7 @@ pub struct View<'a> {
     pub timings: Timings,
     pub agent: AgentView,
     pub lease: LeaseView,
-    pub support: crate::cluster::election::support::SupportReport,
+    pub support: crate::cluster::rules::election::support::SupportReport,
     /// A renewal with new terms of support was attempted since the last applied one.
     pub has_offered_terms: bool,
     pub local: LocalView,

@@ -2,7 +2,7 @@
 
 use std::fmt::{Display, Formatter, Result};
 
-use crate::cluster::activity::{Activity, Conflict};
+use crate::cluster::rules::activity::{Activity, Conflict};
 
 impl Display for Activity {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {

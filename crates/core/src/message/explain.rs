@@ -1,10 +1,9 @@
 //! The answer to "why does this member lead?".
 
 use super::list;
-use crate::cluster::election::protection::Protection;
 use crate::cluster::history::incident::Incident;
-use crate::cluster::sync::Standby;
-use crate::cluster::sync::choose::Mode;
+use crate::cluster::rules::election::protection::Protection;
+use crate::cluster::sync::{Mode, Standby};
 use crate::cluster::{Change, ChangeKind, ClusterState, Event, EventDetail, EventKind, LeaseState};
 use crate::ids::{Epoch, MemberName, WallTime};
 use crate::status::{ClusterView, NotWritable};
@@ -235,7 +234,7 @@ fn describe_present(state: &ClusterState) -> Vec<String> {
         return lines;
     };
     let mut lines = vec![format!("An election is open for epoch {}: {}.", open.epoch, open.reason)];
-    let count = crate::cluster::election::count(state, open);
+    let count = crate::cluster::rules::election::count(state, open);
     lines.extend(failed_script(state, state.epoch()));
     for verdict in count.verdicts {
         let result = verdict

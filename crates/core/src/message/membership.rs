@@ -3,7 +3,7 @@ use std::fmt::{Display, Formatter, Result};
 use super::list;
 use super::units::joined;
 use crate::cluster::membership::{JoinRefusal, MembershipRefusal};
-use crate::cluster::recovery::Loss;
+use crate::cluster::plans::recovery::Loss;
 use crate::forecast::{Prospect, Takeover};
 use crate::status::problem::Side;
 

@@ -1,11 +1,11 @@
 use std::fmt::{Display, Formatter, Result};
 
 use super::{list, postgres_version, precise_duration};
-use crate::cluster::election::eligibility::Requirement;
 use crate::cluster::operation::{
     AuditResult, LocalRefusal, Operation, OperationError, Reloaded, RestartCondition, Success,
     Unchanged, WaitingFor,
 };
+use crate::cluster::rules::election::eligibility::Requirement;
 use crate::cluster::standby_cluster::Risk;
 use crate::forecast::{Check, CheckDetail, PossibleLoss, Precondition};
 use crate::progress::ProgressStep;

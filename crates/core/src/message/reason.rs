@@ -252,7 +252,7 @@ fn election(reason: &Reason, f: &mut Formatter<'_>) -> Result {
     }
 }
 
-impl std::fmt::Display for crate::cluster::election::fetch::Fetch {
+impl std::fmt::Display for crate::cluster::plans::fetch::Fetch {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         let Self { candidate, from, donor, to, .. } = self;
         let Some(donor) = donor else {

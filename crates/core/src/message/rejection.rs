@@ -2,9 +2,9 @@ use std::fmt::{Display, Formatter, Result};
 
 use super::list;
 use crate::cluster::access_control::TOKENS_MAX;
-use crate::cluster::command::{BootstrapConflict, Candidates, Counter, InvalidQuorum, Rejection};
+use crate::cluster::outcome::{BootstrapConflict, Candidates, Counter, InvalidQuorum};
 use crate::cluster::standby_cluster::StandbyRefusal;
-use crate::cluster::{Ineligible, LeaseState};
+use crate::cluster::{Ineligible, LeaseState, Rejection};
 
 const ACCEPT_LOSS: &str = "accept the loss with `howdah failover --allow-data-loss`";
 

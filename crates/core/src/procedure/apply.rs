@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use super::{Memory, Next, Procedure};
-use crate::cluster::activity::ActivityRequest;
 use crate::cluster::activity::applying::{Applying, Changes, Stage};
 use crate::cluster::activity::sequence::Sequence;
 use crate::cluster::command::{AdvanceApply, BeginRemoval};
 use crate::cluster::operation::{OperationError, WaitingFor};
+use crate::cluster::rules::activity::ActivityRequest;
 use crate::forecast::first_unmet;
 use crate::ids::{MemberName, WallTime};
 use crate::provision::Objects;

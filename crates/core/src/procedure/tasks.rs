@@ -6,8 +6,8 @@ use crate::cluster::activity::schedule::MAX_DELAY_MS;
 use crate::cluster::activity::sequence::{
     SequenceKind, SequenceStep, SequenceTask, StepResult, StepStart,
 };
-use crate::cluster::election::eligibility::is_nearly_ready;
 use crate::cluster::operation::{LocalRefusal, OperationError, Success, WaitingFor};
+use crate::cluster::rules::election::eligibility::is_nearly_ready;
 use crate::cluster::{Ineligible, Unfit};
 use crate::forecast::{first_unmet, uncopied_slots};
 use crate::ids::{Epoch, Lsn, MemberName, WallTime};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Memory, Next, Procedure};
 use crate::cluster::ClusterState;
 use crate::cluster::command::Withdraw;
-use crate::cluster::election::support::SupportReport;
+use crate::cluster::rules::election::support::SupportReport;
 use crate::ids::{Epoch, Incarnation, MemberName, WallTime};
 use crate::status::ClusterView;
 use crate::timings::Timings;

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::cluster::activity::ActivityRequest;
 use crate::cluster::history::journal::Severity;
+use crate::cluster::rules::activity::ActivityRequest;
 use crate::cluster::{ChangeKind, ClusterState, EventDetail};
 use crate::forecast::{Check, Precondition};
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};

@@ -2,7 +2,7 @@
 
 use super::ClusterReport;
 use crate::cluster::sites::Sites;
-use crate::cluster::sync::choose::Mode;
+use crate::cluster::sync::Mode;
 use crate::cluster::{ClusterState, LeaderRecord, LeaseState, MemberRecord, Tags};
 use crate::forecast::Prospect;
 use crate::status::{MemberReport, MemberState, RaftRole};

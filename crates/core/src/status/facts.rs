@@ -10,7 +10,7 @@ use crate::ids::{Epoch, Lsn, MemberName, WallTime};
 use crate::text::Diagnostic;
 
 /// Every viewer can read these facts, so they must contain no secrets. A fact that the sender's version does not know has
-/// its default value. Facts on which decisions depend are in [`PeerFacts`](crate::cluster::peer::PeerFacts).
+/// its default value. Facts on which decisions depend are in [`PeerFacts`](crate::cluster::rules::peer::PeerFacts).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberFacts {

@@ -7,8 +7,8 @@ use super::{
     ClusterView, CopyProgress, MemberFacts, MemberRole, MemberState, Problem, RaftRole, Readiness,
     ReplicationState, Reported,
 };
-use crate::cluster::election::eligibility::Restrictions;
-use crate::cluster::sync::choose::Mode;
+use crate::cluster::rules::election::eligibility::Restrictions;
+use crate::cluster::sync::Mode;
 use crate::cluster::{MemberRecord, Tags};
 use crate::ids::{Epoch, Lsn, MemberName, NodeId, Timeline, WallTime};
 use crate::member::reason::Reason;

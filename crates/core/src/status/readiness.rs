@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterView, GroupNode, MemberStatus};
-use crate::cluster::voters::voters_for;
+use crate::cluster::plans::voters::voters_for;
 use crate::ids::{BootInstant, MemberName};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

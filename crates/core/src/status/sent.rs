@@ -12,7 +12,7 @@ use super::{
     Reported,
 };
 use crate::cluster::activity::job::Job;
-use crate::cluster::peer::{PeerData, PeerFacts, PeerView};
+use crate::cluster::rules::peer::{PeerData, PeerFacts, PeerView};
 use crate::cluster::sync::Standby;
 use crate::ids::{
     BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position,

@@ -11,7 +11,7 @@ use crate::cluster::ClusterState;
 use crate::cluster::backup::Archive;
 use crate::cluster::history::journal::{OutageCause, WriteRefusal};
 use crate::cluster::operation::{OperationError, Success};
-use crate::cluster::peer::PeerView;
+use crate::cluster::rules::peer::PeerView;
 use crate::cluster::sync::Standby;
 use crate::ids::{BootInstant, Epoch, Incarnation, Lsn, MemberName};
 use crate::member::reason::Reason;

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use howdah_core::Epoch;
-use howdah_core::cluster::election::support::{SupportReport, Terms};
+use howdah_core::cluster::rules::election::support::SupportReport;
+use howdah_core::cluster::support::Terms;
 use howdah_os::clock::{Reading, boot_now};
 use nix::sys::signal::Signal;
 

@@ -9,7 +9,8 @@ pub mod promise;
 
 use std::collections::BTreeSet;
 
-use howdah_core::cluster::election::support::{SupportReport, Terms};
+use howdah_core::cluster::rules::election::support::SupportReport;
+use howdah_core::cluster::support::Terms;
 use howdah_core::{BootInstant, ClusterState, Epoch, Incarnation, MemberName};
 
 use crate::terms::{Armed, Refusal};

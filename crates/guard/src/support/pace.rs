@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use howdah_core::cluster::election::support::{Guards, Terms};
+use howdah_core::cluster::support::{Guards, Terms};
 use howdah_core::{BootInstant, Epoch, Incarnation, MemberName};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::cluster::election::support::Terms;
+use howdah_core::cluster::support::Terms;
 use howdah_core::safety_rules::safety_rules;
 use howdah_core::{
     BootInstant, CLOCK_RATE_ERROR_PERCENT, Epoch, Incarnation, MemberName, holder_share,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::applying::{Changes, Stage};
 use howdah_core::cluster::command::BeginApply;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::forecast::first_unmet;
 use howdah_core::options::raft::MAX_COMMAND_BYTES;
 use howdah_core::progress::ProgressStep;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::command::AdvanceMigration;
 use howdah_core::cluster::migration::{Migration, MigrationChange, MigrationStage};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::text::Diagnostic;
 use howdah_core::{WallTime, millis};
 use howdah_migration::{Assessment, Conninfo, Job};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::backup::progress::remaining_s;
 use howdah_core::cluster::operation::{Operation, OperationError, Success, WaitingFor};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::progress::ProgressStep;
 use howdah_core::status::{ClusterView, CopyProgress, MemberState, MemberStatus};
 use howdah_core::text::Diagnostic;

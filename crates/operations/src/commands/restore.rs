@@ -6,9 +6,9 @@ use howdah_backup::plan::Request;
 use howdah_backup::worker::flush;
 use howdah_backup::worker::preview::{Preview, preview};
 use howdah_core::Lsn;
-use howdah_core::cluster::activity;
 use howdah_core::cluster::backup::{BackupCommand, BackupConflict, StoreTask, Target};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::cluster::standby_cluster::StandbyRefusal;
 use howdah_core::text::Diagnostic;
 use howdah_node::{NodeHandle, clock};
@@ -69,7 +69,7 @@ pub(super) async fn answer(
         }
     };
     if let Some(other) =
-        state.activities().find(|activity| activity.refuses(activity::ActivityRequest::Restore))
+        state.activities().find(|activity| activity.refuses(ActivityRequest::Restore))
     {
         return Err(refused(other.rejection()));
     }

@@ -1,9 +1,9 @@
 //! Adds a switchover or a restart to the schedule, or cancels it.
 
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::schedule::{Scheduled, ScheduledPlan};
 use howdah_core::cluster::command::{Schedule, Unschedule};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::status::{ClusterView, RestartConditions};
 use howdah_core::{ClusterState, MemberName, Rejection, WallTime};
 use howdah_node::clock;

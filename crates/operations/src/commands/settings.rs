@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use howdah_config::cluster::{self, Change, Edit};
 use howdah_config::{Config, Finding};
-use howdah_core::cluster::activity::ActivityRequest;
-use howdah_core::cluster::command::ChangeSettings;
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::rules::activity::ActivityRequest;
+use howdah_core::cluster::settings_history::ChangeSettings;
 use howdah_core::status::ClusterView;
 use howdah_core::text::clip;
 use howdah_core::{ClusterState, MemberName, Rejection, Settings};

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::schedule::{MAX_DELAY_MS, Scheduled, ScheduledPlan};
 use howdah_core::cluster::activity::sequence::{
     Sequence, SequenceKind, SequenceStep, SequenceTask,
 };
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::status::{ClusterView, RestartConditions, RestartOrder};
 use howdah_core::{MemberName, Operation, OperationError};
 use howdah_node::NodeHandle;

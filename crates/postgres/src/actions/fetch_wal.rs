@@ -8,7 +8,7 @@ use std::io::SeekFrom;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use howdah_core::cluster::election::fetch::Fetch;
+use howdah_core::cluster::plans::fetch::Fetch;
 use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::data::layout;

@@ -6,7 +6,7 @@ pub mod statistics;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use howdah_core::cluster::election::fitness::Findings;
+use howdah_core::cluster::fitness::Findings;
 use howdah_core::status::{Clients, OwnSettings, UnloggedTables};
 use tokio::sync::{Notify, watch};
 

@@ -93,7 +93,7 @@ impl Server {
         &self,
         epoch: Epoch,
         seen: u64,
-        terms: howdah_core::cluster::election::support::Terms,
+        terms: howdah_core::cluster::support::Terms,
     ) -> Result<(), RequestError> {
         expect_done(self.guard(Request::Enforce { epoch, seen, terms }, GUARD_LIMIT).await?)
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::cluster::peer::PeerFacts;
+use howdah_core::cluster::rules::peer::PeerFacts;
 use howdah_core::member::view::WaitingCommits;
 use howdah_core::status::{
     Authorities, BackupFacts, MemberFacts, MemberStatus, OpenOutage, Readiness, Reported,

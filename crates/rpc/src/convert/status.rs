@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::peer::PeerData;
+use howdah_core::cluster::rules::peer::PeerData;
 use howdah_core::status::{CopyProgress, MemberStatus, ProxyReport, ReplicationState, WalSender};
 use howdah_core::{
     DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline, WallTime,
@@ -179,7 +179,7 @@ impl From<Standby> for WalSender {
 
 #[cfg(test)]
 mod tests {
-    use howdah_core::cluster::peer::{PeerFacts, Restart};
+    use howdah_core::cluster::rules::peer::{PeerFacts, Restart};
     use howdah_core::member::view::WaitingCommits;
     use howdah_core::status::{
         BackupFacts, MemberFacts, MemberState, OpenOutage, PendingChange, Readiness, Reported,

@@ -5,7 +5,7 @@ use std::error::Error;
 use howdah_core::cluster::command::{
     BeginAudit, EndAudit, GrantToken, RevokeToken, RotateSecrets, SetSecrets,
 };
-use howdah_core::cluster::history::format1::Format1Text;
+use howdah_core::cluster::history::Format1Text;
 use howdah_core::cluster::operation::{AuditResult, Operation};
 use howdah_core::{Audit, AuditEnd, Command, Secrets, Token, TokenRole, WallTime};
 

@@ -12,8 +12,7 @@ use howdah_core::cluster::command::{
 use howdah_core::cluster::history::event::{AsyncReason, CancelReason, ReleaseReason};
 use howdah_core::cluster::record::{Ballot, MemberRecord};
 use howdah_core::cluster::sites::SITE;
-use howdah_core::cluster::sync::choose::Mode;
-use howdah_core::cluster::sync::{CommitQuorum, ElectionQuorum, Standby};
+use howdah_core::cluster::sync::{CommitQuorum, ElectionQuorum, Mode, Standby};
 use howdah_core::text::Diagnostic;
 use howdah_core::{
     ClusterId, Command, DataId, Epoch, FEATURE_LEVEL, HistoryEntry, Incarnation, Ineligible, Lsn,

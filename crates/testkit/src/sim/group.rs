@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::cluster::command::{RetireNode, UpsertMember, UpsertWitness};
-use howdah_core::cluster::voters::{self, Contact, VoterStep};
+use howdah_core::cluster::plans::voters::{self, Contact, VoterStep};
 use howdah_core::{BootInstant, Command, MemberName, NodeId, WallTime};
 
 use super::machine::host::Disk;

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use howdah_core::MemberName;
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::activity::sequence::{SequenceKind, SequenceTask};
 use howdah_core::cluster::operation::Success;
+use howdah_core::cluster::rules::activity::ActivityRequest;
 
 use super::Sim;
 use super::faults::Fault;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::activity::Activity;
+use howdah_core::cluster::rules::activity::Activity;
 use howdah_core::member::UpgradeStep;
 use howdah_core::member::host::HostRequest;
 use howdah_core::{Change, ChangeKind, MemberName};

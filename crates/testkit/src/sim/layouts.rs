@@ -5,7 +5,7 @@ use std::time::Duration;
 use howdah_core::cluster::activity::sequence::SequenceKind;
 use howdah_core::cluster::command::{RequestSwitchover, SetPause};
 use howdah_core::cluster::sites::DEFAULT_SITE;
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::forecast::first_unmet;
 use howdah_core::member::Random;
 use howdah_core::{MemberName, Settings, WallTime};

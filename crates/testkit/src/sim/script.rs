@@ -4,17 +4,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use howdah_core::cluster::command::{FoundGroup, UpsertMember};
-use howdah_core::cluster::command::{RetireNode, UpsertMember};
+use howdah_core::cluster::command::{FoundGroup, RetireNode, UpsertMember};
 use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::Identity;
 use howdah_core::member::host::HostRequest;
 use howdah_core::member::view::Replay;
 use howdah_core::{
-    ClusterId, Command, DataId, Decision, Epoch, HistoryEntry, MemberName, Position, Settings,
-    Timeline, WallTime,
+    ClusterId, Command, DataId, Decision, Epoch, FEATURE_LEVEL, HistoryEntry, MemberName,
+    MemberRecord, NodeId, Position, Settings, Timeline, WallTime,
 };
-use howdah_core::{FEATURE_LEVEL, MemberRecord, NodeId, WallTime};
 
 use super::chance::Source;
 use super::machine::host::Disk;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use howdah_core::cluster::Ineligible;
 use howdah_core::cluster::command::Failover;
-use howdah_core::cluster::election;
-use howdah_core::cluster::election::eligibility::Ineligible;
+use howdah_core::cluster::rules::election;
 use howdah_core::cluster::sites::{DEFAULT_SITE, SITE};
 use howdah_core::{ClusterState, Command, MemberName, Rejection, Tags, WallTime};
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::recovery::{RecoveryPlan, Survivor};
+use howdah_core::cluster::plans::recovery::{RecoveryPlan, Survivor};
 use howdah_core::cluster::upgrade::WayBack;
 use howdah_core::{ClusterId, ClusterState, MemberName, Settings};
 

@@ -11,8 +11,7 @@ use howdah_core::cluster::history::event;
 use howdah_core::cluster::history::journal::{OutageCause, Term};
 use howdah_core::cluster::lineage::TimelineRecord;
 use howdah_core::cluster::operation;
-use howdah_core::cluster::sync::choose::Mode;
-use howdah_core::cluster::sync::{ElectionQuorum, Standby};
+use howdah_core::cluster::sync::{ElectionQuorum, Mode, Standby};
 use howdah_core::report::overview::Overview;
 use howdah_core::status::{
     ClientHistory, Clients, ClusterView, GroupNode, HISTORY_STEP, Load, MemberState, MemberStatus,

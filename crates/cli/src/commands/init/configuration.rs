@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn three_members_get_quorum_commit() {
-        use howdah_core::cluster::sync::choose::Mode;
+        use howdah_core::cluster::sync::Mode;
         for (third, expected) in [("n3=c", Mode::Quorum), ("--witness n3=c", Mode::Quorum)] {
             let member = config(&format!("--scope main n1=a n2=b {third}"), 0);
             assert_eq!(member.bootstrap.settings.synchronous_mode, expected);

@@ -61,7 +61,7 @@ fn written(config: &Config) -> BTreeMap<String, (String, SetBy)> {
         major: install::data_major(&pg.data_dir).unwrap_or(versions::NEWEST),
         parameters: config.parameters(),
         tls: config.postgres_tls().cloned(),
-        synchronous: cluster.synchronous_mode != howdah_core::cluster::sync::choose::Mode::Off,
+        synchronous: cluster.synchronous_mode != howdah_core::cluster::sync::Mode::Off,
         ..PgSettings::default()
     };
     let mut all = planned(&settings).unwrap_or_default();
@@ -161,7 +161,7 @@ pub(super) fn findings(config: &Config, running: &Running) -> Vec<Finding> {
     }
     let is_set = |name| running.value(name).is_some_and(|value| !value.is_empty());
     let is_async =
-        config.bootstrap.settings.synchronous_mode == howdah_core::cluster::sync::choose::Mode::Off;
+        config.bootstrap.settings.synchronous_mode == howdah_core::cluster::sync::Mode::Off;
     if is_set("synchronous_standby_names") && is_async {
         let what =
             "is off, but the server has synchronous_standby_names, so commits would no longer wait";

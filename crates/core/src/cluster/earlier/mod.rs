@@ -2,5 +2,6 @@
 
 mod raise;
 mod rules;
+pub(super) mod sentences;
 
 pub use rules::Earlier;

@@ -5,9 +5,10 @@
 use super::closing;
 use super::fetch::{carry_out, is_available};
 use crate::cluster::Election;
-use crate::cluster::election::Count;
-use crate::cluster::election::fetch::{ArchiveAnswer, Fetch, candidates, may_help};
-use crate::cluster::election::protection::Protection;
+use crate::cluster::plans::fetch::{Fetch, candidates, may_help};
+use crate::cluster::rules::election::Count;
+use crate::cluster::rules::election::protection::Protection;
+use crate::cluster::rules::peer::ArchiveAnswer;
 use crate::ids::{Lsn, MemberName, Position};
 use crate::member::action::Decision;
 use crate::member::fetch::Need;

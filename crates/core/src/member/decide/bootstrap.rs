@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use crate::cluster::Bootstrap;
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, FinishBootstrap, GrantBootstrap};
-use crate::cluster::peer::{PeerData, PeerView};
+use crate::cluster::rules::peer::{PeerData, PeerView};
 use crate::ids::{Epoch, HistoryEntry, MemberName, Position, WallTime};
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;

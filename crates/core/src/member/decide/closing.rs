@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use super::{archive, fetch};
-use crate::cluster::command::{CloseElection, Command, Rejection};
-use crate::cluster::election::eligibility::{Evidence, why_ineligible};
-use crate::cluster::election::protection::Protection;
-use crate::cluster::election::{Count, count};
-use crate::cluster::peer::{PeerData, PeerView};
-use crate::cluster::{Election, OpenReason};
+use crate::cluster::command::{CloseElection, Command};
+use crate::cluster::rules::election::eligibility::{Evidence, why_ineligible};
+use crate::cluster::rules::election::protection::Protection;
+use crate::cluster::rules::election::{Count, count};
+use crate::cluster::rules::peer::{PeerData, PeerView};
+use crate::cluster::{Election, OpenReason, Rejection};
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;

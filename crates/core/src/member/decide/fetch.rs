@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::{closing, pause_after};
 use crate::cluster::activity::job::Job;
-use crate::cluster::election::Count;
-use crate::cluster::election::fetch::{Donor, Fetch, candidates, may_help};
-use crate::cluster::peer::PeerData;
+use crate::cluster::plans::fetch::{Donor, Fetch, candidates, may_help};
+use crate::cluster::rules::election::Count;
+use crate::cluster::rules::peer::PeerData;
 use crate::cluster::{Election, Ineligible, Verdict};
 use crate::ids::{DataId, Lsn, MemberName, Position};
 use crate::member::action::{Action, Decision};

@@ -12,7 +12,7 @@ use super::{PAUSE_MAX, UPSTREAM_PATIENCE, cut_off, replay, restarts, source};
 use crate::cluster::LeaderRecord;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::incident::CloneCause;
-use crate::cluster::peer::PeerView;
+use crate::cluster::rules::peer::PeerView;
 use crate::ids::{MemberName, Position};
 use crate::member::action::{Action, Decision};
 use crate::member::cascade::WalSource;

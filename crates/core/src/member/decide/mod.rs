@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;
-use crate::cluster::peer::PeerView;
+use crate::cluster::rules::peer::PeerView;
 use crate::cluster::{Command, LeaderRecord};
 use crate::ids::{BootInstant, MemberName};
 use crate::member::action::{Action, Decision};

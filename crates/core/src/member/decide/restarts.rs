@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::peer::{PeerData, PeerView, Restart};
+use crate::cluster::rules::peer::{PeerData, PeerView, Restart};
 use crate::ids::MemberName;
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;

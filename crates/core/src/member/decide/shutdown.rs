@@ -3,8 +3,8 @@
 use super::{switchover, sync};
 use crate::cluster::LeaderRecord;
 use crate::cluster::command::{Command, Release};
-use crate::cluster::election::eligibility::is_nearly_ready;
 use crate::cluster::history::event::ReleaseReason;
+use crate::cluster::rules::election::eligibility::is_nearly_ready;
 use crate::ids::{MemberName, WallTime};
 use crate::member::action::{Action, Decision};
 use crate::member::reason::Reason;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::cluster::Unfit;
 use crate::cluster::activity::job::Job;
-use crate::cluster::election::eligibility::will_stream;
+use crate::cluster::rules::election::eligibility::will_stream;
 use crate::ids::{BootInstant, MemberName};
 use crate::member::cascade::{self, WalSource};
 use crate::member::view::{RunningPg, View};

@@ -3,8 +3,8 @@
 
 use super::{holder, sync};
 use crate::cluster::LeaderRecord;
-use crate::cluster::election::support::Terms;
-use crate::cluster::sync::choose::Mode;
+use crate::cluster::support::Terms;
+use crate::cluster::sync::Mode;
 use crate::ids::MemberName;
 use crate::member::view::{PgView, Stopping, View};
 

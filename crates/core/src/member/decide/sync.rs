@@ -10,10 +10,9 @@ use super::{holder, replay, source};
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Barrier, ChangeSync, Command};
 use crate::cluster::history::event::{AsyncReason, ReleaseReason};
-use crate::cluster::sync::choose::{Candidate, Mode, choose};
-use crate::cluster::sync::{
-    CommitQuorum, Configured, ElectionQuorum, QuorumStep, Recorded, Standby, next,
-};
+use crate::cluster::plans::quorum_change::{Configured, QuorumStep, Recorded, next};
+use crate::cluster::plans::sync_standbys::{Candidate, choose};
+use crate::cluster::sync::{CommitQuorum, ElectionQuorum, Mode, Standby};
 use crate::cluster::{LeaderRecord, SyncRecord, SyncState, Tags};
 use crate::ids::{BootInstant, DataId, Lsn, MemberName, WallTime};
 use crate::member::action::{Action, Decision};

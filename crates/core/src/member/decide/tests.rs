@@ -1,7 +1,7 @@
 //! Decisions in situations that the golden scripts cannot create.
 
 use super::*;
-use crate::cluster::peer::PeerView;
+use crate::cluster::rules::peer::PeerView;
 use crate::cluster::{Bootstrap, ClusterState, Election, LeaseState, OpenReason};
 use crate::ids::{Epoch, Incarnation, Timeline};
 use crate::member::view::{
@@ -230,8 +230,7 @@ fn a_member_that_gets_no_connection_copies_only_if_commits_have_waited_for_it() 
 
 #[test]
 fn a_restarted_leader_without_standbys_stops_waiting_when_the_mode_is_switched_off() {
-    use crate::cluster::sync::choose::Mode;
-    use crate::cluster::sync::{CommitQuorum, Standby};
+    use crate::cluster::sync::{CommitQuorum, Mode, Standby};
     use crate::cluster::{SyncRecord, SyncState};
 
     let standby = Standby { member: "n2".into(), data_id: crate::ids::DataId(2) };
@@ -256,13 +255,13 @@ fn a_restarted_leader_without_standbys_stops_waiting_when_the_mode_is_switched_o
 
 #[test]
 fn without_a_quorum_only_the_ballot_of_the_last_writer_is_conclusive() {
-    use crate::cluster::apply::change_of;
     use crate::cluster::history::event::ChangeReason;
+    use crate::cluster::rules::apply::change_of;
     use crate::cluster::{Ballot, Change, ChangeKind};
     use crate::ids::WallTime;
 
     let mut state = ClusterState { feature_level: crate::FEATURE_LEVEL, ..state() };
-    state.settings.synchronous_mode = crate::cluster::sync::choose::Mode::Quorum;
+    state.settings.synchronous_mode = crate::cluster::sync::Mode::Quorum;
     // n1 has written. Then n2, and n1 again, have won an election, but have begun no timeline.
     for (leader, timeline) in
         [("n1", Some((Timeline(1), crate::ids::Lsn(0)))), ("n2", None), ("n1", None)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::super::host::{Probe, ProbeResult, ServerStatus};
 use super::Postgres;
 use crate::cluster::activity::job::Job;
-use crate::cluster::election::eligibility::backlog_steps;
+use crate::cluster::rules::election::eligibility::backlog_steps;
 use crate::cluster::sync::CommitQuorum;
 use crate::ids::{BootInstant, Lsn, MemberName, Position};
 use crate::member::cascade::WalSource;

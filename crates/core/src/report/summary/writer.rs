@@ -382,7 +382,7 @@ impl Writer<'_> {
                 _ => {}
             }
         }
-        match crate::cluster::election::count(state, open).winner {
+        match crate::cluster::rules::election::count(state, open).winner {
             Ok(_) if matches!(self.report.reason.known(), Some(Reason::AwaitsPartner(_))) => {
                 let outlook = format!("{} is {}.", self.report.answered_by, self.report.reason);
                 parts(headline, details, outlook, "howdah failover")

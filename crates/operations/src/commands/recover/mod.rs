@@ -4,10 +4,11 @@ mod evidence;
 mod plan;
 
 use howdah_consensus::{Apart, Survey};
-use howdah_core::cluster::command::{BeginAudit, ChangeSettings, EndAudit, Overrule};
+use howdah_core::cluster::command::{BeginAudit, EndAudit, Overrule};
 use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::operation::{AuditEnd, Operation, OperationError, Success};
-use howdah_core::cluster::succession::Rival;
+use howdah_core::cluster::plans::succession::Rival;
+use howdah_core::cluster::settings_history::ChangeSettings;
 use howdah_core::status::ClusterView;
 use howdah_core::text::{Diagnostic, list};
 use howdah_core::{Audit, ClusterId, ClusterState, Command, Settings, WallTime};

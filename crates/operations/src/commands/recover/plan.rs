@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use howdah_consensus::Survey;
 use howdah_core::cluster::operation::OperationError;
-use howdah_core::cluster::recovery::{Loss, RecoveryPlan};
+use howdah_core::cluster::plans::recovery::{Loss, RecoveryPlan};
 use howdah_core::text::list;
 use howdah_core::{ClusterState, MemberName, Position, WallTime, level};
 use howdah_node::clock;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::cluster::activity::ActivityRequest;
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::cluster::upgrade::UpgradePlan;
 use howdah_core::forecast::{Check, Precondition, first_unmet};
 use howdah_core::message::{duration, precise_duration, size};

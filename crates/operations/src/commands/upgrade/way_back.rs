@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use howdah_backup::store;
 use howdah_core::MemberName;
-use howdah_core::cluster::activity::ActivityRequest;
 use howdah_core::cluster::command::{AdvanceUpgrade, UpgradeChange};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
+use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::cluster::upgrade::Upgraded;
 use howdah_core::forecast::{Check, Precondition, first_unmet};
 use howdah_core::message::{duration, size};

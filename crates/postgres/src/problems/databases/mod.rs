@@ -243,10 +243,8 @@ fn problem_of(postgres: &LocalPostgres, broken: &[(String, &String)]) -> Option<
     let of_leader = state.leader_fault_names(Unfit::BrokenDatabase);
     let leads = state.first_upstream() == Some(me);
     let is_own = |name: &String| !leads && !of_leader.contains(&name.replace(',', " ").as_str());
-    let own = broken
-        .iter()
-        .take(howdah_core::cluster::election::fitness::MAX_NAMES)
-        .find(|(name, _)| is_own(name));
+    let own =
+        broken.iter().take(howdah_core::cluster::fitness::MAX_NAMES).find(|(name, _)| is_own(name));
     let (first, cause) = own.or(broken.first())?;
     let mut cause = (*cause).clone();
     clip(&mut cause);

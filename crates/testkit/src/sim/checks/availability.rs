@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use howdah_core::cluster::election::protection::Protection;
+use howdah_core::cluster::rules::election::protection::Protection;
 use howdah_core::cluster::sync::Standby;
 use howdah_core::{LogPosition, MemberName};
 

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use howdah_core::cluster::recovery::{Loss, RecoveryPlan};
+use howdah_core::cluster::plans::recovery::{Loss, RecoveryPlan};
 use howdah_core::{BootInstant, ClusterState, Epoch, Lsn, MemberName, Timeline};
 
 use crate::sim::Sim;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::cluster::election::fetch::{Donor, Fetch};
+use howdah_core::cluster::plans::fetch::{Donor, Fetch};
 
 use howdah_core::member::host::Answer;
 use howdah_core::{BootInstant, ClusterState, MemberName};
@@ -86,7 +86,7 @@ impl Sim {
         }
         // An operator's request begins a new attempt, however the election has gone so far.
         let is_blocked =
-            |open| howdah_core::cluster::election::count(&self.state, open).winner.is_err();
+            |open| howdah_core::cluster::rules::election::count(&self.state, open).winner.is_err();
         self.donors.is_disturbed = self.state.election.as_ref().is_some_and(|open| {
             is_disturbed
                 || self.has_long_work()

@@ -161,7 +161,7 @@ impl Guard {
         &mut self,
         epoch: Epoch,
         seen: u64,
-        terms: &howdah_core::cluster::election::support::Terms,
+        terms: &howdah_core::cluster::support::Terms,
         now: BootInstant,
     ) -> Result<(), Refusal> {
         self.lease.authority(epoch, reading(now))?;
@@ -216,7 +216,7 @@ pub(crate) struct Agent {
     pub started_at: BootInstant,
     pub is_stopping: bool,
     /// The guard's last report.
-    pub support: howdah_core::cluster::election::support::SupportReport,
+    pub support: howdah_core::cluster::rules::election::support::SupportReport,
 }
 
 impl Agent {

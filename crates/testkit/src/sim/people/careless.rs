@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use howdah_core::cluster::command::Failover;
-use howdah_core::cluster::recovery::{NewGroup, RecoveryPlan, Survivor};
-use howdah_core::cluster::succession::{
+use howdah_core::cluster::plans::recovery::{NewGroup, RecoveryPlan, Survivor};
+use howdah_core::cluster::plans::succession::{
     Addresses, Greeting, Own, Reaction, Standing, awaited_before_founding,
 };
 use howdah_core::{

@@ -1,12 +1,12 @@
 //! An operator who makes each kind of request in a settled cluster, first as a dry run.
 
 use howdah_core::cluster::activity::sequence::SequenceKind;
-use howdah_core::cluster::activity::{Activity, ActivityRequest};
 use howdah_core::cluster::command::{
     AdvanceMigration, AdvanceUpgrade, Failover, RequestSwitchover, SetFence, SetPause,
     UpgradeChange,
 };
 use howdah_core::cluster::migration::MigrationChange;
+use howdah_core::cluster::rules::activity::{Activity, ActivityRequest};
 use howdah_core::forecast::first_unmet;
 use howdah_core::{MemberName, Settings, WallTime};
 

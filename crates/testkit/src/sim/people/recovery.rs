@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use howdah_core::cluster::activity::job::Job;
 use howdah_core::cluster::command::Failover;
-use howdah_core::cluster::recovery::{Loss, NewGroup, RecoveryPlan, Survivor};
-use howdah_core::cluster::succession::LastEntry;
+use howdah_core::cluster::plans::recovery::{Loss, NewGroup, RecoveryPlan, Survivor};
+use howdah_core::cluster::recovery::LastEntry;
 use howdah_core::{
     Ballot, BootInstant, ClusterId, ClusterState, Incarnation, LeaderRecord, MemberName, Reason,
     Rejection, WallTime,

@@ -1,8 +1,9 @@
 //! An operator who changes the cluster-wide settings or the tags during the faults.
 
 use howdah_core::cluster::Unfit;
-use howdah_core::cluster::command::{ChangeSettings, RequestSwitchover};
-use howdah_core::cluster::sync::choose::Mode;
+use howdah_core::cluster::command::RequestSwitchover;
+use howdah_core::cluster::settings_history::ChangeSettings;
+use howdah_core::cluster::sync::Mode;
 use howdah_core::report::FailbackWatch;
 use howdah_core::status::{Failback, FailbackStage};
 use howdah_core::{Settings, WallTime};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{ArchiveProgress, BackupCommand};
-use howdah_core::cluster::election::fetch::Fetch;
+use howdah_core::cluster::plans::fetch::Fetch;
 use howdah_core::member::host::Answer;
 use howdah_core::{BootInstant, Command, Epoch, Lsn, Position, Timeline, WallTime};
 

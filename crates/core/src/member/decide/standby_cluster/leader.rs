@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use super::leads;
 use crate::cluster::Bootstrap;
 use crate::cluster::command::GrantBootstrap;
-use crate::cluster::peer::{PeerData, PeerView};
+use crate::cluster::rules::peer::{PeerData, PeerView};
 use crate::ids::{MemberName, Position, WallTime};
 use crate::member::action::Action;
 use crate::member::view::{DataView, PgView, Stopping, View};

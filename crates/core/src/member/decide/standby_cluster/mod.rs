@@ -12,7 +12,7 @@ use super::{follower, maintenance, restarts};
 use crate::cluster::Bootstrap;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::incident::CloneCause;
-use crate::cluster::peer::{PeerData, PeerView};
+use crate::cluster::rules::peer::{PeerData, PeerView};
 use crate::ids::{Epoch, MemberName, Position};
 use crate::member::action::{Action, Decision};
 use crate::member::cascade::WalSource;

@@ -6,7 +6,7 @@
 use super::{EPOCH, leads};
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{AdvancePromotion, PromotedData, PromotionStep};
-use crate::cluster::peer::PeerData;
+use crate::cluster::rules::peer::PeerData;
 use crate::cluster::standby_cluster::{Risk, StandbyRefusal};
 use crate::ids::{MemberName, Position, WallTime};
 use crate::member::action::{Action, Decision};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Writer;
 use crate::cluster::Ineligible;
-use crate::cluster::election::protection::Protection;
+use crate::cluster::rules::election::protection::Protection;
 use crate::forecast::Obstacle;
 use crate::message::{duration, joined, size};
 use crate::status::{MemberReport, MemberState};
