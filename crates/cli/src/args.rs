@@ -116,7 +116,7 @@ pub struct DemoArgs {
     #[arg(long, value_enum, default_value_t)]
     pub profile: ProfileArg,
     /// Time to live of the lease, in seconds
-    #[arg(long, value_parser = seconds)]
+    #[arg(long, value_parser = duration)]
     pub ttl: Option<Duration>,
     /// Whether commits wait for standbys
     #[arg(long, value_enum, default_value_t)]
@@ -169,26 +169,30 @@ impl SyncArg {
     }
 }
 
-/// Parses a number of seconds, or a number with the unit `s` or `ms`.
-pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    let (number, per_second) = match text.strip_suffix("ms") {
-        Some(number) => (number, 1000.0),
-        None => (text.strip_suffix('s').unwrap_or(text), 1.0),
-    };
-    let number: f64 = number.parse().map_err(|_| format!("invalid number of seconds `{text}`"))?;
-    Duration::try_from_secs_f64(number / per_second).map_err(|error| error.to_string())
+/// The parser of each option that takes a duration.
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
+    howdah_config::parse_duration(text).ok_or(howdah_config::DURATION_HINT)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
 
     #[test]
-    fn seconds_may_have_a_unit() {
-        assert_eq!(seconds("2.5"), Ok(Duration::from_millis(2500)));
-        assert_eq!(seconds("2s"), Ok(Duration::from_secs(2)));
-        assert_eq!(seconds("2500ms"), Ok(Duration::from_millis(2500)));
-        assert!(seconds("-1").is_err());
-        assert!(seconds("soon").is_err());
+    fn each_option_with_a_duration_has_the_same_grammar() {
+        for option in [
+            "restart --timeout",
+            "ready --wait",
+            "list -w",
+            "apply f --wait",
+            "upgrade --to 17 --max-pause",
+        ] {
+            let parse = |value| {
+                crate::commands::Cli::try_parse_from(format!("howdah {option} {value}").split(' '))
+            };
+            for value in ["2", "2.5", "1.5s", "2500ms", "2min", "1h"] {
+                assert!(parse(value).is_ok(), "{option} {value}");
+            }
+            assert!(parse("2m").is_err(), "{option}");
+        }
     }
 }

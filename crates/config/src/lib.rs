@@ -32,7 +32,7 @@ pub use schema::addresses::{HostList, HostPort, is_host};
 pub use schema::error::{ConfigError, Finding, Warning};
 pub use schema::parameters::has_parameter;
 pub use schema::secret::{Secret, is_public_parameter, shown_change};
-pub use schema::units::duration as parse_duration;
+pub use schema::units::{DURATION_HINT, bytes as parse_size, duration as parse_duration};
 pub use schema::value::Place;
 pub use schema::values::Values;
 pub use sections::bootstrap::BootstrapConfig;

@@ -1,7 +1,9 @@
 //! The bodies of commands, which are validated before anything is changed. This module performs no
 //! I/O.
 
+use howdah_config::{DURATION_HINT, parse_duration};
 use howdah_core::WallTime;
+use howdah_core::ids::millis;
 use serde_json::{Map, Value};
 
 use super::answer::Answer;
@@ -56,25 +58,13 @@ impl Fields {
 
     /// Reads a duration as in Patroni: a number of seconds, or a string such as 30s, 2min or 500ms.
     pub fn milliseconds(&mut self, name: &str) -> Result<Option<u64>, Answer> {
-        let wrong = |what: &Value| {
-            Answer::field(
-                name,
-                &format!("{what} is not a duration"),
-                "write a number of seconds, or a number with a unit: 30s, 2min, 500ms",
-            )
+        let Some(value) = self.0.remove(name).filter(|value| !value.is_null()) else {
+            return Ok(None);
         };
-        match self.0.remove(name) {
-            None | Some(Value::Null) => Ok(None),
-            Some(Value::Number(number)) => {
-                let ms = number.as_f64().filter(|s| *s >= 0.0 && *s < 1e9).map(|s| s * 1000.0);
-                let ms = ms.ok_or_else(|| wrong(&Value::Number(number)))?;
-                // The value is below 2^53, so only a fraction of a millisecond is lost.
-                Ok(Some(ms as u64))
-            }
-            Some(Value::String(text)) => {
-                parse_duration(&text).map(Some).ok_or_else(|| wrong(&Value::String(text)))
-            }
-            Some(other) => Err(wrong(&other)),
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        match parse_duration(&text) {
+            Some(span) => Ok(Some(millis(span))),
+            None => Err(Answer::field(name, &format!("{value} is not a duration"), DURATION_HINT)),
         }
     }
 
@@ -104,17 +94,4 @@ impl Fields {
             Some(name) => Err(Answer::field(name, "unknown field", "remove it")),
         }
     }
-}
-
-fn parse_duration(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[digits.len()..] {
-        "" | "s" => 1000,
-        "ms" => 1,
-        "min" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return None,
-    };
-    digits.trim().parse::<u64>().ok()?.checked_mul(unit)
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use howdah_config::parse_size;
 use howdah_core::cluster::sync::Mode;
 use howdah_core::status::{ClusterView, Readiness, ReplicationState};
 
@@ -60,21 +61,6 @@ fn observe(view: &ClusterView<'_>) -> Health {
         sync_standby: view.is_sync_standby(view.me),
         synchronous_mode: view.state.settings.synchronous_mode,
     }
-}
-
-/// Parses a size such as `16kB` or `1MB`, or a number of bytes.
-fn parse_size(text: &str) -> Option<u64> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit: u64 = match text[number.len()..].to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kb" => 1 << 10,
-        "mb" => 1 << 20,
-        "gb" => 1 << 30,
-        "tb" => 1 << 40,
-        _ => return None,
-    };
-    let size = number.trim().parse::<f64>().ok()? * unit as f64;
-    (0.0..=u64::MAX as f64).contains(&size).then_some(size as u64)
 }
 
 /// Whether this member has all tags in the query parameters. As in Patroni, a tag that it does not
@@ -222,20 +208,4 @@ fn writable(view: &ClusterView<'_>, health: &Health) -> Answer {
     let leader = view.leader().map(|name| name.0.clone());
     let body = serde_json::json!({ "writable": ok, "because": why, "leader": leader });
     Answer::json(if ok { 200 } else { 503 }, body)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::parse_size;
-
-    #[test]
-    fn sizes_have_patronis_format() {
-        assert_eq!(parse_size("1048576"), Some(1 << 20));
-        assert_eq!(parse_size("16kB"), Some(16 << 10));
-        assert_eq!(parse_size("1GB"), Some(1 << 30));
-        assert_eq!(parse_size("1.5 MB"), Some(3 << 19));
-        for bad in ["", "MB", "-1", "1XB", "99999999999999999999"] {
-            assert_eq!(parse_size(bad), None, "{bad:?}");
-        }
-    }
 }

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::act::{Confirm, confirm, say, say_lines};
 use super::config::{overridden, overrides};
 use super::edit_config;
-use crate::args::{Format, Global, seconds};
+use crate::args::{Format, Global, duration};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::follow::{LOST_CONNECTION, result};
@@ -50,7 +50,7 @@ pub struct ApplyArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Maximum time for new members to become ready, in seconds
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "600")]
+    #[arg(long, value_name = "SECONDS", value_parser = duration, default_value = "600")]
     pub wait: Duration,
     /// Leave restarts that parameters need to `howdah restart --pending --rolling`
     #[arg(long)]

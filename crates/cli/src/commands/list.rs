@@ -7,7 +7,7 @@ use howdah_core::status::MemberReport;
 use howdah_rpc::control::StatusRequest;
 
 use crate::args::FormatOfPatronictl;
-use crate::args::{Global, seconds};
+use crate::args::{Global, duration};
 use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output::{self, status, summary};
@@ -18,7 +18,7 @@ pub struct ListArgs {
     #[arg(short = 'W', long)]
     pub watch: bool,
     /// Print the list again every SECONDS seconds
-    #[arg(short = 'w', value_name = "SECONDS", value_parser = seconds)]
+    #[arg(short = 'w', value_name = "SECONDS", value_parser = duration)]
     pub every: Option<Duration>,
     /// Also show what each member is doing, its tags and pending restarts
     #[arg(short = 'e', long, visible_short_alias = 'v', visible_alias = "verbose")]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::args::{Global, seconds};
+use crate::args::{Global, duration};
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output;
@@ -24,7 +24,7 @@ const MAX_RESPONSE_BYTES: u64 = 4096;
 #[derive(Debug, clap::Args)]
 pub struct ReadyArgs {
     /// Wait up to this many seconds until it is ready
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "0")]
+    #[arg(long, value_name = "SECONDS", value_parser = duration, default_value = "0")]
     pub wait: Duration,
 }
 

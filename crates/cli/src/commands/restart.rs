@@ -17,7 +17,7 @@ use howdah_rpc::control::{CancelProcedureRequest, RestartRequest};
 
 use super::act::{Confirm, confirm, follow, members_exist, show_cluster, unknown_member};
 use super::{procedure, schedule};
-use crate::args::{Global, Role, When, seconds};
+use crate::args::{Global, Role, When, duration};
 use crate::client::{self, Reached};
 use crate::failure::{DONE, Failure};
 
@@ -39,7 +39,7 @@ pub struct RestartArgs {
     #[arg(long, value_name = "VERSION", default_value = "", hide_default_value = true)]
     pub pg_version: String,
     /// Maximum time for each member, in seconds
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", value_parser = duration)]
     pub timeout: Option<Duration>,
     /// Restart the standbys first and wait until each is streaming; then switch over and restart the old leader.
     /// If a limit such as max_connections is lowered, the leader restarts first, without a switchover

@@ -1,43 +1,48 @@
-//! Parses and formats sizes and durations.
+//! The one grammar of sizes and durations: in keys, in options of commands, and in requests to the REST API.
 
 use std::time::Duration;
 
 /// One hundred years. Longer durations can overflow when they are added to a time.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
+/// What to write instead of an invalid duration.
+pub const DURATION_HINT: &str = "write seconds, or use a unit: 500ms, 5s, 5min";
+
 /// Parses a number with `us`, `ms`, `s`, `min`, `h` or `d`. The default unit is seconds.
 pub fn duration(text: &str) -> Option<Duration> {
     let (number, unit) = split(text)?;
-    let factor = match unit {
-        "us" => 0.000_001,
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "min" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => return None,
-    };
-    Duration::try_from_secs_f64(number * factor).ok().filter(|span| *span <= MAX_DURATION)
+    let ms = number * time_factor(if unit.is_empty() { "s" } else { unit })?;
+    Duration::try_from_secs_f64(ms / 1000.0).ok().filter(|span| *span <= MAX_DURATION)
 }
 
-/// Parses a number with `B`, `kB`, `MB`, `GB` or `TB`. The default unit is bytes.
-pub(crate) fn bytes(text: &str) -> Option<u64> {
-    let (number, unit) = split(text)?;
-    let size = number * memory_factor(if unit.is_empty() { "B" } else { unit })?;
-    // From 2^53 on, an f64 is not exact.
-    (0.0..9_007_199_254_740_992.0).contains(&size).then_some(size as u64)
-}
-
-/// Returns the number of bytes in a unit. PostgreSQL does not accept `KB`, but the configuration does.
-pub(crate) fn memory_factor(unit: &str) -> Option<f64> {
+/// Returns the number of milliseconds in a unit.
+pub(crate) fn time_factor(unit: &str) -> Option<f64> {
     Some(match unit {
-        "B" => 1.0,
-        "kB" | "KB" => 1024.0,
-        "MB" => 1024.0 * 1024.0,
-        "GB" => 1024.0 * 1024.0 * 1024.0,
-        "TB" => 1024.0 * 1024.0 * 1024.0 * 1024.0,
+        "us" => 0.001,
+        "ms" => 1.0,
+        "s" => 1000.0,
+        "min" => 60_000.0,
+        "h" => 3_600_000.0,
+        "d" => 86_400_000.0,
         _ => return None,
     })
+}
+
+const SIZE_UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
+
+/// Parses a number with `B`, `kB`, `MB`, `GB` or `TB`, in upper or lower case. The default unit is bytes.
+pub fn bytes(text: &str) -> Option<u64> {
+    let (number, unit) = split(text)?;
+    let unit = if unit.is_empty() { "B" } else { unit };
+    let size =
+        number * memory_factor(SIZE_UNITS.iter().find(|known| known.eq_ignore_ascii_case(unit))?)?;
+    (0.0..=i64::MAX as f64).contains(&size).then_some((size as i64).unsigned_abs())
+}
+
+/// Returns the number of bytes in a unit, which is written as in PostgreSQL.
+pub(crate) fn memory_factor(unit: &str) -> Option<f64> {
+    let (_, power) = SIZE_UNITS.into_iter().zip(0..).find(|(known, _)| *known == unit)?;
+    Some(1024_f64.powi(power))
 }
 
 /// Splits `1.5 GB` into 1.5 and `GB`. `1e3` is a number without a unit.
@@ -90,7 +95,10 @@ mod tests {
         assert_eq!(bytes("1048576"), Some(1_048_576));
         assert_eq!(bytes("1MB"), Some(1_048_576));
         assert_eq!(bytes("16 kB"), Some(16_384));
-        for bad in ["", "-1", "1XB", "9999999TB"] {
+        assert_eq!(bytes("16KB"), Some(16_384));
+        assert_eq!(bytes("1.5mb"), Some(3 << 19));
+        assert_eq!(bytes("9223372036854775807"), Some(i64::MAX.unsigned_abs()));
+        for bad in ["", "MB", "-1", "1XB", "9999999TB"] {
             assert_eq!(bytes(bad), None, "{bad:?}");
         }
     }

@@ -186,25 +186,13 @@ pub(super) fn surprise(value: &str, row: &Row) -> Option<Mistake> {
 
 /// Returns how many `base` units are in one `unit`. As in PostgreSQL, the case matters.
 fn factor(unit: &str, base: &str) -> Option<f64> {
-    let time = |unit: &str| {
-        Some(match unit {
-            "us" => 0.001,
-            "ms" => 1.0,
-            "s" => 1000.0,
-            "min" => 60_000.0,
-            "h" => 3_600_000.0,
-            "d" => 86_400_000.0,
-            _ => return None,
-        })
-    };
     let memory = |unit: &str| match unit {
         "8kB" => Some(8192.0),
-        "KB" => None,
         unit => units::memory_factor(unit),
     };
     match base {
         "" => None,
-        base => match (time(unit), time(base)) {
+        base => match (units::time_factor(unit), units::time_factor(base)) {
             (Some(unit), Some(base)) => Some(unit / base),
             _ => Some(memory(unit)? / memory(base)?),
         },

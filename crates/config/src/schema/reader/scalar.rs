@@ -87,10 +87,7 @@ impl Section<'_> {
         let (scalar, remedy) = match kind {
             Kind::Boolean => (boolean(text).map(Scalar::Boolean), "write true or false"),
             Kind::Number(..) => (text.trim().parse().ok().map(Scalar::Number), "use only digits"),
-            Kind::Millis(..) => (
-                units::duration(text).map(Scalar::Duration),
-                "write seconds, or use a unit: 500ms, 5s, 5min",
-            ),
+            Kind::Millis(..) => (units::duration(text).map(Scalar::Duration), units::DURATION_HINT),
             Kind::Size => (
                 units::bytes(text).map(|bytes| Scalar::Number(bytes.cast_signed())),
                 "write bytes, or use a unit: 16kB, 1MB, 1GB",
