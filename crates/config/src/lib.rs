@@ -29,7 +29,7 @@ use howdah_pki::{Access, CaError, CertificateRequest, Identity, Renewal, TlsStor
 
 pub use explain::{Explanation, Layer};
 pub use schema::addresses::{HostList, HostPort, is_host};
-pub use schema::error::{ConfigError, Finding, Warning};
+pub use schema::error::{ConfigError, Finding, FindingKind, Warning};
 pub use schema::parameters::has_parameter;
 pub use schema::secret::{Secret, is_public_parameter, shown_change};
 pub use schema::units::{DURATION_HINT, bytes as parse_size, duration as parse_duration};

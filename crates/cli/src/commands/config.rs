@@ -7,7 +7,9 @@ pub mod explain;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use howdah_config::{Config, ConfigError, Finding, Place, SeparateProxyConfig, Sources};
+use howdah_config::{
+    Config, ConfigError, Finding, FindingKind, Place, SeparateProxyConfig, Sources,
+};
 use howdah_core::report::ClusterReport;
 use howdah_core::status::{MemberReport, MemberState};
 use howdah_guard::environment;
@@ -116,14 +118,13 @@ impl FindingView {
             key: Some(finding.key.clone()).filter(|key| !key.is_empty()),
             what: finding.what.clone(),
             remedy: finding.remedy.clone(),
-            not_needed: finding.not_needed,
-            is_advice: finding.is_advice,
+            not_needed: finding.kind == FindingKind::NotNeeded,
+            is_advice: finding.kind == FindingKind::Doubtful,
             text: finding.to_string(),
         }
     }
 
-    /// For an error that concerns the whole file, such as invalid YAML. The remedy is the part of the error's text
-    /// after the first semicolon.
+    /// For an error that concerns the whole file, such as invalid YAML.
     pub(super) fn from_error(error: &ConfigError) -> Self {
         let text = error.to_string();
         let (file, line, column) = match error {
@@ -134,7 +135,8 @@ impl FindingView {
             | ConfigError::Large { file, .. }
             | ConfigError::Invalid { file, .. } => (file, None, None),
         };
-        let (what, remedy) = text.split_once("; ").unwrap_or((&text, ""));
+        let remedy = error.remedy();
+        let what = text.strip_suffix(&format!("; {remedy}")).unwrap_or(&text);
         FindingView {
             file: Some(file.display().to_string()),
             line,
@@ -247,8 +249,7 @@ fn of_proxy(sources: Sources, file: &Path, args: &CheckArgs) -> Result<Vec<Findi
             what: why.to_string(),
             remedy: "copy the files that `howdah pki issue viewer NAME` creates".to_owned(),
             fails_check: true,
-            not_needed: false,
-            is_advice: false,
+            kind: FindingKind::Ordinary,
         });
     }
     Ok(findings)
@@ -272,7 +273,7 @@ async fn withheld_variables(config: &Config) -> Vec<Finding> {
         what: "PostgreSQL does not inherit this variable".to_owned(),
         remedy: "if a subscription, a foreign server or a command in a parameter relies on it, write the value there".to_owned(),
         fails_check: false,
-        not_needed: false, is_advice: false,
+        kind: FindingKind::Ordinary,
     }
     };
     names.into_iter().map(finding).collect()

@@ -203,7 +203,8 @@ pub(super) fn local_problems(global: &Global) -> (Option<Config>, Vec<ProblemVie
         Ok((config, warnings)) => {
             // The file that the leader keeps in force says how many members there should be.
             let is_moot = |finding: &&howdah_config::Finding| {
-                config.apply_file.is_some() && finding.what.contains("a cluster of its own")
+                config.apply_file.is_some()
+                    && finding.kind == howdah_config::FindingKind::NoPartners
             };
             let warnings = warnings.iter().filter(|finding| !is_moot(finding));
             let views = warnings.map(FindingView::from_finding).collect();

@@ -22,6 +22,7 @@ use howdah_pgdata::versions;
 use howdah_pki::{Paths, TlsStore};
 use nix::unistd::{Uid, User};
 
+use crate::schema::error::FindingKind;
 use crate::schema::error::{Finding, Warning};
 use crate::schema::value::Place;
 use crate::schema::{parameters, paths};
@@ -111,8 +112,7 @@ impl Config {
             what,
             remedy,
             fails_check: true,
-            not_needed: false,
-            is_advice: false,
+            kind: FindingKind::Ordinary,
         }
     }
 

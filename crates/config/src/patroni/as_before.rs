@@ -7,7 +7,7 @@ use crate::check::takeover;
 use crate::check::takeover::parameters::Cause;
 use crate::schema::error::Finding;
 use crate::schema::keys::patroni::ONLY_CLUSTER_WIDE;
-use crate::schema::reader::Report;
+use crate::schema::reader::{Effect, Report};
 use crate::schema::secret::shown_parameter;
 use crate::schema::value::{Node, Place, Value};
 use crate::sections::Config;
@@ -31,7 +31,7 @@ pub(super) fn remove_ignored(root: &mut Node, report: &Report) {
         report.tolerated(
             &entry.place,
             &key,
-            (what, "it is ignored"),
+            (what, Effect::Ignored),
             "to apply it, move it below `bootstrap.dcs`",
         );
     }

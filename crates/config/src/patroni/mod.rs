@@ -6,9 +6,9 @@ mod yaml;
 
 use std::fmt::Write as _;
 
+use crate::schema::error::FindingKind;
 use crate::schema::error::{ConfigError, Finding};
 use crate::schema::keys;
-use crate::schema::keys::patroni::{LINES_BY_ROLE, PARAMETERS_BY_ROLE, SITE};
 use crate::schema::reader::{Origin, Report, one_line};
 use crate::schema::value::{Node, Place, Value};
 use crate::sections::{self, Config};
@@ -93,7 +93,7 @@ fn replace_default_ttl(root: &mut Node, report: &Report) {
 fn remark(finding: &Finding) -> String {
     match &finding.place {
         Place::Env(name) if finding.key.is_empty() => format!("{name}: {}", finding.message()),
-        _ if finding.not_needed => format!("{}: {}", finding.key, finding.what),
+        _ if finding.kind == FindingKind::NotNeeded => format!("{}: {}", finding.key, finding.what),
         _ => finding.message(),
     }
 }
@@ -115,18 +115,13 @@ fn render(sources: &Sources, root: &Node, findings: Vec<Finding>, added: Vec<Str
     let (mut errors, warnings): (Vec<_>, Vec<_>) =
         findings.into_iter().partition(|finding| finding.fails_check);
     let (not_needed, others): (Vec<_>, Vec<_>) =
-        warnings.into_iter().partition(|finding| finding.not_needed);
+        warnings.into_iter().partition(|finding| finding.kind == FindingKind::NotNeeded);
     // Howdah rejects the keys that Patroni has ignored, so they must not stay.
-    let is_ignored = |finding: &Finding| {
-        finding.what.ends_with("ignored, as in Patroni")
-            || finding.what.ends_with("left out, as in Patroni")
-    };
+    let is_ignored = |finding: &Finding| finding.kind == FindingKind::Ignored;
     let (ignored, kept): (Vec<_>, Vec<_>) = others.into_iter().partition(is_ignored);
     // Findings about a password name its key, but concern another one.
     let is_password = |key: &str| key.ends_with(".password") && keys::find(key).is_some();
-    let lost = kept.iter().filter(|finding| {
-        [LINES_BY_ROLE, PARAMETERS_BY_ROLE, SITE].contains(&finding.what.as_str())
-    });
+    let lost = kept.iter().filter(|finding| finding.kind == FindingKind::Lost);
     let left_out =
         not_needed.iter().chain(&ignored).chain(lost).map(|finding| finding.key.as_str());
     let left_out = left_out.filter(|key| !is_password(key));

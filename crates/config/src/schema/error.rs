@@ -22,10 +22,23 @@ pub struct Finding {
     /// Whether `howdah config check` fails. This is also true for some warnings: a configuration that an earlier
     /// version has accepted must not prevent the start.
     pub fails_check: bool,
+    pub kind: FindingKind,
+}
+
+/// What commands need to know about a finding, so that none reads its text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FindingKind {
+    Ordinary,
     /// The key has no effect, but nothing is lost by that.
-    pub not_needed: bool,
+    NotNeeded,
+    /// The key has no effect, and a file that was not written for Patroni must not have it.
+    Ignored,
+    /// Like `Ignored`, but Patroni has used the key.
+    Lost,
     /// The value is valid and may be intended, so `howdah doctor` only advises on it.
-    pub is_advice: bool,
+    Doubtful,
+    /// The file names no other member.
+    NoPartners,
 }
 
 /// A finding that does not prevent the start.
@@ -62,25 +75,23 @@ impl fmt::Display for Place {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error(
-        "{} does not exist; specify another file with -c, or create a configuration with `howdah init`",
-        file.display()
+        "{} does not exist; {}", file.display(), self.remedy()
     )]
     Missing { file: PathBuf },
-    #[error("{}: cannot be read ({source}); check the path and its permissions", file.display())]
+    #[error("{}: cannot be read ({source}); {}", file.display(), self.remedy())]
     Read { file: PathBuf, source: std::io::Error },
     #[error(
-        "{}: this directory contains no *.yml file; copy the configuration there, or specify a file",
-        file.display()
+        "{}: this directory contains no *.yml file; {}", file.display(), self.remedy()
     )]
     Empty { file: PathBuf },
-    #[error("{}: is larger than {limit} bytes and cannot be a configuration; specify another file", file.display())]
+    #[error("{}: is larger than {limit} bytes and cannot be a configuration; {}", file.display(), self.remedy())]
     Large {
         file: PathBuf,
         /// In bytes.
         limit: u64,
     },
     /// The file is not valid YAML.
-    #[error("{}:{line}:{column}: {message}; {}", file.display(), remedy(message))]
+    #[error("{}:{line}:{column}: {message}; {remedy}", file.display())]
     Syntax {
         file: PathBuf,
         /// The first line is 1.
@@ -88,6 +99,7 @@ pub enum ConfigError {
         /// The first column is 1.
         column: u64,
         message: String,
+        remedy: &'static str,
     },
     /// The file is valid YAML, but contains invalid keys or values.
     #[error("{}", join(findings))]
@@ -100,6 +112,20 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
+    /// The end of the message. For `Invalid`, each finding has its own.
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Self::Missing { .. } => {
+                "specify another file with -c, or create a configuration with `howdah init`"
+            }
+            Self::Read { .. } => "check the path and its permissions",
+            Self::Empty { .. } => "copy the configuration there, or specify a file",
+            Self::Large { .. } => "specify another file",
+            Self::Syntax { remedy, .. } => remedy,
+            Self::Invalid { .. } => "",
+        }
+    }
+
     /// Whether each mistake is in a key that names a file, which may not exist yet.
     pub fn concerns_only_files(&self) -> bool {
         let names_file =
@@ -116,30 +142,44 @@ impl ConfigError {
     }
 
     pub(crate) fn encoding(file: &Path, EncodingError { line, column }: EncodingError) -> Self {
-        ConfigError::Syntax { file: file.to_owned(), line, column, message: NOT_UTF8.to_owned() }
+        let message = "this character is not valid UTF-8".to_owned();
+        let remedy = "save the file as UTF-8, or convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`";
+        ConfigError::Syntax { file: file.to_owned(), line, column, message, remedy }
     }
 
     pub(crate) fn syntax(file: &Path, text: &str, error: &serde_saphyr::Error) -> Self {
         let (line, column) = error.location().map_or((0, 0), |at| (at.line(), at.column()));
         if let Some((line, column, found)) = false_space(text, line) {
-            let message = format!("{NOT_A_SPACE} U+{:04X}", u32::from(found));
-            return ConfigError::Syntax { file: file.to_owned(), line, column, message };
+            let message = format!(
+                "YAML needs an ordinary space here, but this is the character U+{:04X}",
+                u32::from(found)
+            );
+            let remedy =
+                "replace it by a space; text from web pages often contains such characters";
+            return ConfigError::Syntax { file: file.to_owned(), line, column, message, remedy };
         }
         // Only the parser's message, without the excerpt of the file that the parser appends to it.
         let text = error.without_snippet().to_string();
         let first = text.lines().next().unwrap_or("cannot be parsed");
         // The position is reported separately.
         let place = format!(" at line {line}, column {column}");
-        let message = explained(first.strip_suffix(place.as_str()).unwrap_or(first));
+        let of_parser = first.strip_suffix(place.as_str()).unwrap_or(first);
+        let (message, remedy) = explained(error).unwrap_or((of_parser, VALID_YAML));
         // If the parser does not know the position, report the beginning of the file.
         let line = line.max(1);
         let column = column.max(1);
-        ConfigError::Syntax { file: file.to_owned(), line, column, message }
+        ConfigError::Syntax {
+            file: file.to_owned(),
+            line,
+            column,
+            message: message.to_owned(),
+            remedy,
+        }
     }
 }
 
-const NOT_UTF8: &str = "this character is not valid UTF-8";
-const NOT_A_SPACE: &str = "YAML needs an ordinary space here, but this is the character";
+const VALID_YAML: &str =
+    "write valid YAML, with quotes around strings that contain special characters";
 
 /// Finds the last character up to `last_line` that looks like a space, in a place where YAML needs one. The parser
 /// reads it as text, and notices the error only in a later line. Returns the line, the column and the character.
@@ -153,33 +193,29 @@ fn false_space(text: &str, last_line: u64) -> Option<(u64, u64, char)> {
     (1..=last_line).zip(text.lines()).filter_map(in_line).last()
 }
 
-/// Replaces messages about the parser's limits and options by messages about the file.
-fn explained(message: &str) -> String {
-    let known = [
-        ("multiple YAML documents", "a second document begins here"),
-        ("budget breached: Depth", "sections and lists are nested too deeply"),
-        ("budget breached", "the file is too complex"),
-        ("non-finite float", "infinity and NaN are not allowed"),
-        ("recursive references", "an alias refers to a section that contains it"),
-    ];
-    let found = known.iter().find(|(theirs, _)| message.starts_with(theirs));
-    found.map_or(message, |(_, ours)| ours).to_owned()
-}
+/// A message about the file and a remedy, if the parser's own message is about its limits and options.
+fn explained(error: &serde_saphyr::Error) -> Option<(&'static str, &'static str)> {
+    use serde_saphyr::Error;
+    use serde_saphyr::budget::BudgetBreach;
 
-fn remedy(message: &str) -> &'static str {
-    if message == NOT_UTF8 {
-        "save the file as UTF-8, or convert it, for example with `iconv -f WINDOWS-1252 -t UTF-8`"
-    } else if message.starts_with(NOT_A_SPACE) {
-        "replace it by a space; text from web pages often contains such characters"
-    } else if message.starts_with("a second document") {
-        "write a single document; to use several files, specify their directory"
-    } else if message.starts_with("sections and lists") || message.starts_with("the file is too") {
-        "no key requires this; simplify the file"
-    } else if message.starts_with("infinity") {
-        "write a number"
-    } else {
-        "write valid YAML, with quotes around strings that contain special characters"
-    }
+    const SIMPLIFY: &str = "no key requires this; simplify the file";
+    Some(match error.original_error() {
+        Error::MultipleDocuments { .. } => (
+            "a second document begins here",
+            "write a single document; to use several files, specify their directory",
+        ),
+        Error::Budget { breach: BudgetBreach::Depth { .. }, .. } => {
+            ("sections and lists are nested too deeply", SIMPLIFY)
+        }
+        Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } => {
+            ("the file is too complex", SIMPLIFY)
+        }
+        Error::NonFiniteFloat { .. } => ("infinity and NaN are not allowed", "write a number"),
+        Error::RecursiveReferencesRequireWeakTypes { .. } => {
+            ("an alias refers to a section that contains it", VALID_YAML)
+        }
+        _ => return None,
+    })
 }
 
 fn join(findings: &[Finding]) -> String {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use howdah_pgdata::conf::settings::AT_LEAST;
 use howdah_pgdata::versions::{NEWEST, OLDEST};
 
-use super::reader::{Origin, Section, nearest};
+use super::reader::{Effect, Origin, Section, nearest};
 use super::value::{Entry, Place, Value};
 pub(crate) use table::needs_restart;
 
@@ -177,7 +177,7 @@ fn checked_value(
             return None;
         }
         let (what, remedy) = unknown_parameter(name);
-        report.tolerated(place, &path, (&what, "it is left out"), &remedy);
+        report.tolerated(place, &path, (&what, Effect::LeftOut), &remedy);
         return None;
     }
     if let Err((what, remedy)) = check_value(name, &value) {
@@ -195,10 +195,8 @@ fn checked_value(
         };
         let nearest =
             check::nearest_limit(&value, row).filter(|limit| check_value(name, limit).is_ok());
-        let result = nearest
-            .as_ref()
-            .map_or("it is left out".to_owned(), |limit| format!("{limit} is used"));
-        report.tolerated(place, &path, (&what, &result), &remedy);
+        let effect = nearest.as_deref().map_or(Effect::LeftOut, Effect::Uses);
+        report.tolerated(place, &path, (&what, effect), &remedy);
         let is_tolerated = matches!(report.origin.get(), Origin::Patroni);
         return nearest.filter(|_| is_tolerated).map(|limit| report.corrected(&path, limit));
     }

@@ -9,8 +9,9 @@ mod unknown;
 use std::fmt::Display;
 
 use howdah_core::text::plain;
-pub(crate) use report::{Origin, Report};
+pub(crate) use report::{Effect, Origin, Report};
 
+use super::error::FindingKind;
 use super::keys::{self, Unset};
 use super::value::{Entry, Node, Place, Value, joined};
 
@@ -100,8 +101,12 @@ impl<'a> Section<'a> {
 
     /// Reports a warning about a key.
     pub(crate) fn warn(&self, key: &str, what: impl Into<String>, remedy: &str) {
+        self.warn_as(FindingKind::Ordinary, key, &what.into(), remedy);
+    }
+
+    pub(crate) fn warn_as(&self, kind: FindingKind, key: &str, what: &str, remedy: &str) {
         if !self.is_absent {
-            self.report.warn(&self.place(key), &self.path(key), what, remedy);
+            self.report.warn_as(kind, &self.place(key), &self.path(key), what, remedy);
         }
     }
 

@@ -27,6 +27,7 @@ use howdah_core::{MemberName, Profile};
 use howdah_pki::{Container, Paths};
 
 use crate::schema::addresses::{self, bind_for, host_port, parse_connect_address};
+use crate::schema::error::FindingKind;
 use crate::schema::reader::{Report, Section};
 use crate::schema::secret::Secret;
 use crate::schema::value::Node;
@@ -303,9 +304,7 @@ fn partners(section: &Section<'_>, self_addr: &str) -> Vec<String> {
     match partners.len() {
         // If there are invalid addresses, the intended number of members is unknown.
         _ if error_count() > errors_before => {}
-        0 => section.warn(
-            "partner_addrs",
-            "is empty, so this member is a cluster of its own",
+        0 => section.warn_as(FindingKind::NoPartners, "partner_addrs", "is empty, so this member is a cluster of its own",
             "for a failover, list the other members",
         ),
         1 => section.warn(

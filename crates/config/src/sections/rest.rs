@@ -11,7 +11,7 @@ use super::postgresql::read_role;
 use crate::schema::addresses::{
     HostPort, host_port, is_host, listen_address, listen_ip, parse_connect_address, short_ipv4,
 };
-use crate::schema::reader::{Section, defaults};
+use crate::schema::reader::{Effect, Section, defaults};
 use crate::schema::secret::Secret;
 use crate::sections::RaftConfig;
 pub use allowlist::{Allowed, Allowlist};
@@ -110,8 +110,13 @@ pub(crate) fn listen(section: &Section<'_>, default: SocketAddr) -> (SocketAddr,
     {
         let key = section.path("listen");
         let what = format!("invalid listen address `{text}`");
-        let result = format!("{} is used", section.report.corrected(&key, at.to_string()));
-        section.report.tolerated(&section.place("listen"), &key, (&what, &result), "write IP:PORT");
+        let used = section.report.corrected(&key, at.to_string());
+        section.report.tolerated(
+            &section.place("listen"),
+            &key,
+            (&what, Effect::Uses(&used)),
+            "write IP:PORT",
+        );
         return (section.resolved("listen", at), None);
     }
     let star = if text.starts_with(':') && !text.starts_with("::") { "*" } else { "" };

@@ -19,7 +19,7 @@ use howdah_pgdata::conf::hba::HBA_FILE;
 use howdah_pki::Container;
 
 use crate::schema::error::{ConfigError, Finding};
-use crate::schema::reader::{Origin, Report};
+use crate::schema::reader::{Effect, Origin, Report};
 use crate::schema::value::{self, Node, Place, Value};
 
 /// Maximum size in bytes. Some files, such as devices, never end.
@@ -186,7 +186,7 @@ impl Sources {
             report.tolerated(
                 &place,
                 &path,
-                ("duplicate key", "the last one applies"),
+                ("duplicate key", Effect::LastApplies),
                 "remove one of them",
             );
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use howdah_pki::Container;
 
 use super::one_line;
-use crate::schema::error::{ConfigError, Finding};
+use crate::schema::error::{ConfigError, Finding, FindingKind};
 use crate::schema::keys::patroni::{self, Advice};
 use crate::schema::value::{Entry, Place};
 
@@ -48,6 +48,18 @@ pub(crate) struct Report {
     pub(crate) missing_secrets: RefCell<Vec<PathBuf>>,
 }
 
+/// What becomes of a mistake with which Patroni starts.
+#[derive(Clone, Copy)]
+pub(crate) enum Effect<'a> {
+    Ignored,
+    /// The parameter is not passed to PostgreSQL.
+    LeftOut,
+    /// This value takes its place.
+    Uses(&'a str),
+    /// Of several values for one key.
+    LastApplies,
+}
+
 impl Report {
     pub(crate) fn new(file: PathBuf, modes: BTreeMap<Arc<Path>, u32>) -> Self {
         Self { file, modes, ..Self::default() }
@@ -71,8 +83,7 @@ impl Report {
             what: one_line(&what),
             remedy: one_line(remedy),
             fails_check: true,
-            not_needed: false,
-            is_advice: false,
+            kind: FindingKind::Ordinary,
         }
     }
 
@@ -94,41 +105,50 @@ impl Report {
 
     /// Reports a warning.
     pub(crate) fn warn(&self, place: &Place, key: &str, what: impl Into<String>, remedy: &str) {
-        let finding = self.finding(place, key, what.into(), remedy);
-        self.warnings.borrow_mut().push(Finding { fails_check: false, ..finding });
+        self.warn_as(FindingKind::Ordinary, place, key, &what.into(), remedy);
+    }
+
+    pub(crate) fn warn_as(
+        &self,
+        kind: FindingKind,
+        place: &Place,
+        key: &str,
+        what: &str,
+        remedy: &str,
+    ) {
+        let finding = self.finding(place, key, what.to_owned(), remedy);
+        self.warnings.borrow_mut().push(Finding { fails_check: false, kind, ..finding });
     }
 
     /// Reports a valid value that is probably not meant as it is written.
     pub(crate) fn doubt(&self, place: &Place, key: &str, what: &str, remedy: &str) {
-        let finding = self.finding(place, key, what.to_owned(), remedy);
-        self.warnings.borrow_mut().push(Finding { fails_check: false, is_advice: true, ..finding });
+        self.warn_as(FindingKind::Doubtful, place, key, what, remedy);
     }
 
     /// Reports a key that has no effect, although nothing is lost by that.
     pub(crate) fn not_needed(&self, place: &Place, key: &str, what: &str, remedy: &str) {
-        let finding = self.finding(place, key, what.to_owned(), remedy);
-        self.warnings.borrow_mut().push(Finding {
-            fails_check: false,
-            not_needed: true,
-            ..finding
-        });
+        self.warn_as(FindingKind::NotNeeded, place, key, what, remedy);
     }
 
     /// Reports a mistake with which Patroni starts. In a file that was written for Patroni, it is only a warning, which
-    /// also states the `result`.
+    /// also states the `effect`.
     pub(crate) fn tolerated(
         &self,
         place: &Place,
         key: &str,
-        (what, result): (&str, &str),
+        (what, effect): (&str, Effect<'_>),
         remedy: &str,
     ) {
-        match self.origin.get() {
-            Origin::Patroni => {
-                self.warn(place, key, format!("{what}: {result}, as in Patroni"), remedy)
-            }
-            Origin::Howdah | Origin::Edit => self.error(place, key, what, remedy),
+        if self.origin.get() != Origin::Patroni {
+            return self.error(place, key, what, remedy);
         }
+        let (kind, result) = match effect {
+            Effect::Ignored => (FindingKind::Ignored, "it is ignored".to_owned()),
+            Effect::LeftOut => (FindingKind::Ignored, "it is left out".to_owned()),
+            Effect::Uses(value) => (FindingKind::Ordinary, format!("{value} is used")),
+            Effect::LastApplies => (FindingKind::Ordinary, "the last one applies".to_owned()),
+        };
+        self.warn_as(kind, place, key, &format!("{what}: {result}, as in Patroni"), remedy);
     }
 
     /// Notes the value that is used in the place of a tolerated one, and returns it.
@@ -141,7 +161,9 @@ impl Report {
     /// last.
     pub(crate) fn into_findings(self) -> (Vec<Finding>, Vec<Finding>) {
         let sorted = |mut all: Vec<Finding>| {
-            all.sort_by(|a, b| (a.not_needed, &a.place).cmp(&(b.not_needed, &b.place)));
+            all.sort_by_key(|finding| {
+                (finding.kind == FindingKind::NotNeeded, finding.place.clone())
+            });
             all.dedup();
             all
         };

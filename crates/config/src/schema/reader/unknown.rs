@@ -1,6 +1,7 @@
 //! Reports the keys that are not in the schema.
 
-use super::{Origin, Section, nearest};
+use super::{Effect, Origin, Section, nearest};
+use crate::schema::error::FindingKind;
 use crate::schema::keys::{self, patroni};
 use crate::schema::parameters;
 use crate::schema::value::{Entry, Value};
@@ -58,7 +59,7 @@ impl Section<'_> {
         } else if OWN_SECTIONS.contains(&self.path.as_str()) {
             report.error(place, &path, what, remedy);
         } else {
-            report.tolerated(place, &path, (what, "it is ignored"), remedy);
+            report.tolerated(place, &path, (what, Effect::Ignored), remedy);
         }
     }
 
@@ -75,15 +76,25 @@ impl Section<'_> {
                 let remedy = format!(
                     "move the lines that should always apply to `{list}`, and remove this key"
                 );
-                report.warn(place, &path, patroni::LINES_BY_ROLE, &remedy);
+                report.warn_as(FindingKind::Lost, place, &path, patroni::LINES_BY_ROLE, &remedy);
             }
             Some("parameters") => {
                 let remedy = "move those that should always apply to `parameters`";
-                report.warn(place, &path, patroni::PARAMETERS_BY_ROLE, remedy);
+                report.warn_as(
+                    FindingKind::Lost,
+                    place,
+                    &path,
+                    patroni::PARAMETERS_BY_ROLE,
+                    remedy,
+                );
             }
-            _ if path == "site" => {
-                report.warn(place, &path, patroni::SITE, "write it as `tags.zone`")
-            }
+            _ if path == "site" => report.warn_as(
+                FindingKind::Lost,
+                place,
+                &path,
+                patroni::SITE,
+                "write it as `tags.zone`",
+            ),
             _ => return false,
         }
         true
