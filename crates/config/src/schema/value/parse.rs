@@ -18,14 +18,15 @@ const MAX_DEPTH: usize = 32;
 /// Duplicate keys remain in the tree; see [`Node::remove_duplicates`].
 pub(crate) fn parse(file: &Arc<Path>, text: &str) -> Result<Node, serde_saphyr::Error> {
     let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! { max_depth: MAX_DEPTH },
+        // Many databases can share one anchor. The parser's limit for the expanded text remains.
+        budget: serde_saphyr::budget! { max_depth: MAX_DEPTH, enforce_alias_anchor_ratio: false },
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough,
         strict_booleans: true,
         leading_zero_numbers_as_strings: true,
         reject_tagged_field_names: false,
     };
     let only_comments = |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#');
-    if text.lines().all(only_comments) {
+    if text.split(['\n', '\r']).all(only_comments) {
         return Ok(Node { place: Place::Whole, value: Value::Map(Vec::new()) });
     }
     let raw: RawNode = serde_saphyr::from_str_with_options(text, options)?;
@@ -271,6 +272,24 @@ mod tests {
         }
         let root = parsed("a: &x 007.50\nb: *x\n").unwrap();
         assert_eq!(root.at(&["b"]).unwrap().text().as_deref(), Some("007.50"));
+    }
+
+    #[test]
+    fn a_thousand_databases_can_share_an_anchor_but_aliases_cannot_multiply_without_limit() {
+        let databases: String =
+            (1..1000).map(|nth| format!("d{nth}: {{access: *all}}\n")).collect();
+        let root = parsed(&format!("d0: {{access: &all {{app: write}}}}\n{databases}")).unwrap();
+        assert_eq!(root.at(&["d999", "access", "app"]).unwrap().text().as_deref(), Some("write"));
+
+        let level =
+            |nth: u32| format!("a{nth}: &a{nth} [{}]\n", format!("*a{}, ", nth - 1).repeat(10));
+        assert!(parsed(&format!("a0: &a0 x\n{}", (1..12).map(level).collect::<String>())).is_err());
+    }
+
+    #[test]
+    fn lines_can_end_with_a_carriage_return() {
+        let root = parsed("# comment\rscope: demo\r").unwrap();
+        assert_eq!(root.at(&["scope"]).unwrap().text().as_deref(), Some("demo"));
     }
 
     #[test]
