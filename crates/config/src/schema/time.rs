@@ -1,12 +1,22 @@
 //! Reads a time as PostgreSQL's log, `date` and `git log` print it.
 
 use jiff::Timestamp;
-use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::strtime::BrokenDownTime;
 use jiff::tz::{Offset, TimeZone};
 
-const MONTHS: [&str; 12] =
-    ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
-const WEEKDAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+/// The orders in which programs print a time. `CLOCK` and `ZONE` stand for each of the forms below. A weekday can come first.
+const LAYOUTS: [&str; 8] = [
+    "%Y-%m-%d CLOCK ZONE",
+    "%Y-%m-%dTCLOCK ZONE",
+    "%b %d CLOCK ZONE %Y",
+    "%b %d CLOCK %Y ZONE",
+    "%b %d %Y CLOCK ZONE",
+    "%d %b CLOCK ZONE %Y",
+    "%d %b CLOCK %Y ZONE",
+    "%d %b %Y CLOCK ZONE",
+];
+const CLOCKS: [&str; 4] = ["%I:%M:%S%.f %p", "%I:%M %p", "%H:%M:%S%.f", "%H:%M"];
+const ZONE_FORMS: [&str; 6] = ["", "%z", "%:::z", "%z %Q", "%:::z %Q", "%Q"];
 
 /// The abbreviations that the time zone database uses today for only one offset, which is in minutes.
 #[rustfmt::skip]
@@ -56,12 +66,28 @@ pub fn parse(text: &str) -> Result<Timestamp, TimeError> {
     if let Ok(time) = text.trim().replace(" UTC", "Z").parse() {
         return Ok(time);
     }
-    let mut parts = Parts::default();
-    for word in text.split([' ', '\t', '\u{202f}', ',']).filter(|word| !word.is_empty()) {
-        parts.add(word).ok_or(TimeError::Invalid)?;
-    }
-    let local = parts.local_time().ok_or(TimeError::Invalid)?;
-    let zone = match (parts.offset, parts.zone) {
+    // Before a year, jiff reads an offset only with its minutes.
+    let with_minutes = |word: &str| match word.as_bytes() {
+        [b'+' | b'-', _, _] => format!("{word}00"),
+        _ => word.to_owned(),
+    };
+    let words: Vec<String> = text.replace(',', " ").split_whitespace().map(with_minutes).collect();
+    let text = words.join(" ");
+    // Several formats can fit, because `America/Lima` begins with `AM`.
+    let fitting = formats().filter_map(|format| {
+        let parts = BrokenDownTime::parse(&format, &text).ok()?;
+        // `%Q` would also take a second offset.
+        (parts.iana_time_zone().is_some() == format.contains("%Q")).then_some(parts)
+    });
+    fitting
+        .map(|parts| moment(&parts))
+        .reduce(|first, next| first.or_else(|why| next.or(Err(why))))
+        .unwrap_or(Err(TimeError::Invalid))
+}
+
+fn moment(parts: &BrokenDownTime) -> Result<Timestamp, TimeError> {
+    let local = parts.to_datetime().map_err(|_| TimeError::Invalid)?;
+    let zone = match (parts.offset(), parts.iana_time_zone()) {
         (Some(offset), _) => TimeZone::fixed(offset),
         (None, Some(name)) => zone(name)?,
         (None, None) => return Err(TimeError::NoZone),
@@ -69,74 +95,12 @@ pub fn parse(text: &str) -> Result<Timestamp, TimeError> {
     zone.to_ambiguous_timestamp(local).unambiguous().map_err(|_| TimeError::ClockChange)
 }
 
-#[derive(Default)]
-struct Parts<'a> {
-    year: Option<i16>,
-    month: Option<i8>,
-    day: Option<i8>,
-    time: Option<Time>,
-    is_afternoon: Option<bool>,
-    offset: Option<Offset>,
-    zone: Option<&'a str>,
-}
-
-/// `None` if the part was given before.
-fn set<T>(part: &mut Option<T>, value: T) -> Option<()> {
-    part.replace(value).is_none().then_some(())
-}
-
-impl<'a> Parts<'a> {
-    fn add(&mut self, word: &'a str) -> Option<()> {
-        let lower = word.to_ascii_lowercase();
-        if let Some(nth) = MONTHS.iter().position(|month| *month == lower) {
-            return set(&mut self.month, i8::try_from(nth + 1).ok()?);
-        }
-        match lower.as_bytes() {
-            _ if WEEKDAYS.contains(&lower.as_str()) => Some(()),
-            b"am" | b"pm" => set(&mut self.is_afternoon, lower == "pm"),
-            [b'+' | b'-', ..] => set(&mut self.offset, offset(word)?),
-            [b'a'..=b'z', ..] => set(&mut self.zone, word),
-            [_] | [_, _] => set(&mut self.day, word.parse().ok()?),
-            [_, _, _, _] if !word.contains(':') => set(&mut self.year, word.parse().ok()?),
-            [_, _, _, _, b'-', ..] => self.add_date(&lower),
-            _ => self.add_time(&lower),
-        }
-    }
-
-    fn add_date(&mut self, word: &str) -> Option<()> {
-        let (date, rest) = word.split_at_checked("YYYY-MM-DD".len())?;
-        let date: Date = date.parse().ok()?;
-        set(&mut self.year, date.year())?;
-        set(&mut self.month, date.month())?;
-        set(&mut self.day, date.day())?;
-        if rest.is_empty() { Some(()) } else { self.add_time(rest.strip_prefix('t')?) }
-    }
-
-    fn add_time(&mut self, word: &str) -> Option<()> {
-        let (time, rest) = word.split_at(word.find(['+', '-']).unwrap_or(word.len()));
-        if !rest.is_empty() {
-            set(&mut self.offset, offset(rest)?)?;
-        }
-        let has_one_digit = time.find(':')? == 1;
-        let time = format!("{}{time}", if has_one_digit { "0" } else { "" });
-        let is_plain = time.chars().all(|c| c.is_ascii_digit() || ":.".contains(c));
-        set(&mut self.time, time.parse().ok().filter(|_| is_plain)?)
-    }
-
-    fn local_time(&self) -> Option<DateTime> {
-        let mut time = self.time?;
-        if let Some(is_afternoon) = self.is_afternoon {
-            let hour = Some(time.hour()).filter(|hour| (1..=12).contains(hour))? % 12;
-            time = time.with().hour(hour + if is_afternoon { 12 } else { 0 }).build().ok()?;
-        }
-        Some(Date::new(self.year?, self.month?, self.day?).ok()?.to_datetime(time))
-    }
-}
-
-/// Reads `+02`, `+0200` or `+02:00`.
-fn offset(word: &str) -> Option<Offset> {
-    let at_midnight: Timestamp = format!("1970-01-01T00:00{word}").parse().ok()?;
-    Offset::from_seconds(i32::try_from(-at_midnight.as_second()).ok()?).ok()
+fn formats() -> impl Iterator<Item = String> {
+    let with_clock =
+        LAYOUTS.iter().flat_map(|layout| CLOCKS.map(|clock| layout.replace("CLOCK", clock)));
+    let with_zone =
+        with_clock.flat_map(|layout| ZONE_FORMS.map(|zone| layout.replace("ZONE", zone)));
+    with_zone.flat_map(|format| [format!("%a {format}"), format])
 }
 
 fn zone(name: &str) -> Result<TimeZone, TimeError> {
@@ -177,6 +141,15 @@ mod tests {
             "Thu May  2 12:30:00 AM NZST 2030",
             "Wed May 1 14:30:00 2030 +0200",
             "Wed, 01 May 2030 14:30:00 +0200",
+            "1 may 2030 14:30 cest",
+            "2030-05-01 08:30:00 America/New_York",
+            "Wed May  1 09:30:00 -03 2030",
+            "Wed 2030-05-01 14:30:00 CEST",
+            "Wed  1 May 14:30:00 CEST 2030",
+            "May 1 12:30:00 2030 GMT",
+            "May 1 14:30:00 CEST 2030",
+            "May 1, 2030 2:30\u{202f}PM CEST",
+            "2030-05-01 14:30:00+02:00",
         ] {
             assert_eq!(
                 parse(text).map(|time| time.to_string()).as_deref(),
@@ -198,6 +171,8 @@ mod tests {
             ("2030-02-30 14:30:00 CET", "not a time"),
             ("2030-05-01 14:30 +02 +03", "not a time"),
             ("01/05/2030 14:30 CET", "not a time"),
+            ("Thu May  1 14:30:00 CEST 2030", "not a time"),
+            ("Wed May  1 02:30:00 PM 2030", "has no zone"),
             ("", "not a time"),
         ] {
             let error = parse(text).expect_err(text).to_string();
