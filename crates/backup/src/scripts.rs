@@ -28,7 +28,7 @@ pub fn install(data_dir: &Path) -> Result<()> {
 
 /// Quotes a word for the shell, and protects it from PostgreSQL's placeholders.
 fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', "'\\''").replace('%', "%%"))
+    howdah_core::text::shell_word(word).replace('%', "%%")
 }
 
 fn path(path: &Path) -> String {

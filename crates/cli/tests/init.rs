@@ -88,7 +88,8 @@ fn creates_valid_files_with_restrictive_modes() {
         commands[1].starts_with("tar -C main -cf - n2 | ssh root@10.0.0.2 'set -e;"),
         "{output}"
     );
-    let list = "howdah --keys main/admin --endpoint 10.0.0.1:7432,10.0.0.2:7432,10.0.0.3:7432 list";
+    let list =
+        "howdah --keys main/admin --endpoint '10.0.0.1:7432,10.0.0.2:7432,10.0.0.3:7432' list";
     assert!(output.lines().any(|line| line == list), "{output}");
     for key in ["pki/ca.key", "admin/tls.key", "n1/tls/tls.key"] {
         let text = std::fs::read_to_string(main.join(key)).unwrap();

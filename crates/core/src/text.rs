@@ -1,5 +1,6 @@
 //! Makes texts from clients and other programs safe to store and to show.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::Serialize;
 
@@ -33,15 +34,15 @@ pub fn clip(text: &mut String) {
 
 /// Percent-encodes characters that are special in a URI.
 pub fn encoded(value: &str) -> String {
-    let mut text = String::new();
-    for byte in value.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            text.push(char::from(byte));
-        } else {
-            text += &format!("%{byte:02X}");
-        }
-    }
-    text
+    const SPECIAL: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(value, SPECIAL).to_string()
+}
+
+/// The text as one word of a command for a shell.
+pub fn shell_word(text: &str) -> String {
+    // Only a NUL could be an error.
+    shlex::Quoter::new().allow_nul(true).quote(text).unwrap_or_default().into_owned()
 }
 
 /// The cause of a failure, usually in the words of the program or operating system that reported it.

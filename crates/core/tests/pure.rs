@@ -24,6 +24,8 @@ fn no_dependency_can_do_io() {
         }
     }
     let allowed = [
+        "percent-encoding",
+        "shlex",
         "serde",
         "serde-content",
         "serde_core",

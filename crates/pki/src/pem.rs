@@ -101,14 +101,8 @@ pub(crate) fn has_key(text: &str) -> bool {
 
 /// Encodes a certificate.
 pub(crate) fn encode(certificate: &CertificateDer<'_>) -> String {
-    use base64::Engine as _;
-    let mut text = format!("{BEGIN}CERTIFICATE-----\n");
-    // 48 bytes are 64 characters.
-    for line in certificate.chunks(48) {
-        base64::engine::general_purpose::STANDARD.encode_string(line, &mut text);
-        text.push('\n');
-    }
-    text + END + "CERTIFICATE-----\n"
+    let with_lf = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
+    ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", certificate.to_vec()), with_lf)
 }
 
 /// Removes what editors and `cat` leave around BEGIN and END lines.

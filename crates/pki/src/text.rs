@@ -30,24 +30,12 @@ pub(crate) fn is_utf16(bytes: &[u8]) -> bool {
 /// # Errors
 /// If the bytes are in another encoding. A code page is not guessed, because a wrong guess would change a password.
 pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let valid = &bytes[..error.utf8_error().valid_up_to()];
-            EncodingError::after(&String::from_utf8_lossy(valid))
-        })?,
-    };
-    Ok(text.trim_start_matches(BOM).to_owned())
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, EncodingError> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::new();
-    for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        text.push(decoded.map_err(|_| EncodingError::after(&text))?);
+    let (text, _, is_invalid) = encoding_rs::UTF_8.decode(bytes);
+    if is_invalid {
+        let valid = text.split(char::REPLACEMENT_CHARACTER).next().unwrap_or_default();
+        return Err(EncodingError::after(valid));
     }
-    if rest.is_empty() { Ok(text) } else { Err(EncodingError::after(&text)) }
+    Ok(text.trim_start_matches(BOM).to_owned())
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use howdah_core::text::{plain, shell_word};
 
 use crate::failure;
 
@@ -90,7 +91,10 @@ fn tip(words: &[String], error: &clap::Error) -> Option<String> {
     let is_parameter =
         command == "edit-config" && word.split_once('=').is_some_and(|(key, _)| !is_setting(key));
     let meant = if is_parameter { "edit-config -p" } else { meant };
-    Some(format!("you may mean `howdah {meant} {}`;\n       {NO_CLUSTER_NAME}", for_shell(word)))
+    Some(format!(
+        "you may mean `howdah {meant} {}`;\n       {NO_CLUSTER_NAME}",
+        shell_word(&plain(word))
+    ))
 }
 
 fn without_global_options(words: &[String]) -> Vec<&str> {
@@ -119,14 +123,6 @@ fn is_setting(key: &str) -> bool {
     prefixes.iter().any(|prefix| key.starts_with(prefix))
 }
 
-fn for_shell(word: &str) -> String {
-    let word = howdah_core::text::plain(word);
-    let is_safe = word
-        .chars()
-        .all(|character| character.is_ascii_alphanumeric() || "-_.,:=+/".contains(character));
-    if is_safe { word } else { format!("'{}'", word.replace('\'', r"'\''")) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,8 +141,8 @@ mod tests {
             ("switchover n2", "`howdah switchover --candidate n2`"),
             ("--endpoint db:7432 failover n3 --yes", "`howdah failover --candidate n3`"),
             ("restore 2030-05-01~14:30+02", "`howdah restore --at '2030-05-01 14:30+02'`"),
-            ("edit-config work_mem=16MB", "`howdah edit-config -p work_mem=16MB`"),
-            ("edit-config ttl=10", "`howdah edit-config -s ttl=10`"),
+            ("edit-config work_mem=16MB", "`howdah edit-config -p 'work_mem=16MB'`"),
+            ("edit-config ttl=10", "`howdah edit-config -s 'ttl=10'`"),
             ("logs n2 -f", "`journalctl -fu howdah`"),
             ("psql -X", "`howdah psql -- -X`"),
             ("list main", "the name of a cluster"),

@@ -14,6 +14,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
+use howdah_core::text::shell_word;
 use howdah_pki::ca::{LIFETIME, check_host};
 use howdah_pki::files::{self, CA_KEY, CERT, KEY};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role};
@@ -26,7 +27,7 @@ use crate::output;
 use configuration::configurations;
 pub(super) use configuration::{all_addresses_for, check_files};
 use directory::Directory;
-use install::{Installation, quoted};
+use install::Installation;
 
 /// The directory of the CA.
 pub(super) const PKI: &str = "pki";
@@ -247,7 +248,7 @@ fn view(args: &InitArgs, dir: PathBuf, members: &[MemberArg], warnings: Vec<Stri
     };
     let endpoint = members.iter().map(endpoint).collect::<Vec<_>>().join(",");
     let keys = dir.join(ADMIN);
-    let quoted_keys = quoted(&keys.display().to_string());
+    let quoted_keys = shell_word(&keys.display().to_string());
     let member = |member: &MemberArg| MemberView {
         name: member.name.clone(),
         host: member.host.clone(),
@@ -256,7 +257,10 @@ fn view(args: &InitArgs, dir: PathBuf, members: &[MemberArg], warnings: Vec<Stri
     InitView {
         scope: args.scope.clone(),
         members: members.iter().map(member).collect(),
-        list_command: format!("howdah --keys {quoted_keys} --endpoint {} list", quoted(&endpoint)),
+        list_command: format!(
+            "howdah --keys {quoted_keys} --endpoint {} list",
+            shell_word(&endpoint)
+        ),
         dir,
         keys,
         endpoint,
@@ -294,7 +298,7 @@ fn for_people(view: &InitView, started: Option<&MemberArg>) -> String {
     let next = match started {
         Some(MemberArg { login, host, .. }) => format!(
             "The cluster is ready. This command connects to the leader:\n\nssh -t {} {}howdah psql\n\nThis one shows the cluster.",
-            quoted(&format!("{login}@{host}")),
+            shell_word(&format!("{login}@{host}")),
             if login == "root" { "" } else { "sudo " }
         ),
         None => format!(

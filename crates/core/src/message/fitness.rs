@@ -4,6 +4,7 @@ use std::fmt::{Display, Formatter, Result};
 
 use crate::cluster::Unfit;
 use crate::status::{OwnValue, SettingDifference, SettingDifferences, SettingSource};
+use crate::text::shell_word;
 
 /// These are compared like parameters, but `edit-config -p` does not set them.
 const ACCESS_FILES: [&str; 2] = ["pg_hba", "pg_ident"];
@@ -111,11 +112,4 @@ fn option(difference: &SettingDifference) -> Option<String> {
         false => value.to_owned(),
     };
     Some(format!("-p {}", shell_word(&format!("{}={value}", difference.name))))
-}
-
-fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "_-=./:,%".contains(c)) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }

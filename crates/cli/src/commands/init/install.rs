@@ -4,6 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
+use howdah_core::text::shell_word;
+
 use super::{CONFIG, MemberArg, TLS};
 
 /// The directory of a member's files on its machine.
@@ -49,18 +51,18 @@ impl Installation {
 
     fn through_ssh(&self, script: &str) -> String {
         let MemberArg { name, host, login, .. } = &self.member;
-        let files = format!("tar -C {} -cf - {name}", quoted(&self.dir.display().to_string()));
+        let files = format!("tar -C {} -cf - {name}", shell_word(&self.dir.display().to_string()));
         if login == "root" {
-            return format!("{files} | ssh root@{host} {}", quoted(script));
+            return format!("{files} | ssh root@{host} {}", shell_word(script));
         }
         // sudo may ask for a password, so the files cannot arrive on the input of the same session.
-        let ssh = quoted(&format!("{login}@{host}"));
+        let ssh = shell_word(&format!("{login}@{host}"));
         let archive = format!(".howdah-{name}.tar");
         let as_root =
-            format!("trap 'rm -f {archive}' EXIT; sudo sh -c {} <{archive}", quoted(script));
+            format!("trap 'rm -f {archive}' EXIT; sudo sh -c {} <{archive}", shell_word(script));
         format!(
             "{files} | ssh {ssh} 'umask 077; cat >{archive}' && ssh -t {ssh} {}",
-            quoted(&as_root)
+            shell_word(&as_root)
         )
     }
 
@@ -72,7 +74,7 @@ impl Installation {
         let mut steps = Vec::new();
         let mut written = parents(&dirs);
         for parent in &written {
-            let parent = quoted(&parent.display().to_string());
+            let parent = shell_word(&parent.display().to_string());
             steps.push(format!(
                 "[ -d {parent} ] || install -d -o postgres -g postgres -m 0700 {parent}"
             ));
@@ -87,7 +89,7 @@ impl Installation {
             steps.push(format!("[ ! -f {start} ] || echo disabled >{start}"));
         }
         written.extend(self.backups.iter().map(PathBuf::from).filter(|path| path.is_absolute()));
-        let lines: Vec<String> = drop_in(&written).iter().map(|line| quoted(line)).collect();
+        let lines: Vec<String> = drop_in(&written).iter().map(|line| shell_word(line)).collect();
         if !lines.is_empty() {
             steps.push(format!("mkdir -p {DROP_INS}"));
             steps.push(format!(
@@ -131,7 +133,7 @@ fn drop_in(dirs: &[PathBuf]) -> Vec<String> {
 fn debian_config_dir(dir: &Path) -> Option<String> {
     let cluster =
         dir.strip_prefix("/var/lib/postgresql").ok().filter(|path| path.iter().count() == 2)?;
-    Some(quoted(&Path::new("/etc/postgresql").join(cluster).display().to_string()))
+    Some(shell_word(&Path::new("/etc/postgresql").join(cluster).display().to_string()))
 }
 
 /// Returns the parent directories, without duplicates and without `/`.
@@ -143,15 +145,6 @@ fn parents(dirs: &[&Path]) -> Vec<PathBuf> {
         }
     }
     found
-}
-
-/// Quotes an argument for a shell.
-pub(super) fn quoted(text: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-:=,@%+".contains(c);
-    if !text.is_empty() && text.chars().all(plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]
@@ -203,7 +196,7 @@ mod tests {
         for text in ["plain/path", "with space", "it's", "$HOME `x` \"y\"", "", "a;b", "'"] {
             let output = std::process::Command::new("sh")
                 .arg("-c")
-                .arg(format!("printf %s {}", quoted(text)))
+                .arg(format!("printf %s {}", shell_word(text)))
                 .output()
                 .unwrap();
             assert_eq!(String::from_utf8(output.stdout).unwrap(), text);
@@ -215,7 +208,7 @@ mod tests {
         let local = line.replace("ssh root@h", "printf %s").split_once("| ").unwrap().1.to_owned();
         let output = std::process::Command::new("sh").arg("-c").arg(local).output().unwrap();
         let remote = String::from_utf8(output.stdout).unwrap();
-        assert!(remote.contains(r"[ -d '/srv/it'\''s here' ] || install"), "{remote}");
+        assert!(remote.contains(r#"[ -d "/srv/it's here" ] || install"#), "{remote}");
     }
 
     #[test]

@@ -10,9 +10,10 @@ use std::{fs, io};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use howdah_core::text::shell_word;
 use tokio::time::{Instant, sleep};
 
-use super::install::{HOME, Installation, quoted, set_owners};
+use super::install::{HOME, Installation, set_owners};
 use crate::client::Endpoints;
 use crate::commands::ready::ask_member;
 use crate::failure::Failure;
@@ -141,7 +142,7 @@ impl Installation {
             ("prepare_and_start", self.prepare_and_start()),
         ];
         let variables =
-            variables.map(|(name, value)| format!("{name}={}\n", quoted(&value))).concat();
+            variables.map(|(name, value)| format!("{name}={}\n", shell_word(&value))).concat();
         let functions = functions
             .map(|(name, lines)| format!("{name}() {{\n{}\n}}\n", lines.join("\n")))
             .concat();
@@ -155,7 +156,7 @@ fn write_files(root: &Path, dir: &Path) -> io::Result<Vec<String>> {
     for entry in fs::read_dir(root.join(dir))? {
         let path = dir.join(entry?.file_name());
         let source = root.join(&path);
-        let name = quoted(&path.display().to_string());
+        let name = shell_word(&path.display().to_string());
         if source.is_dir() {
             lines.push(format!("mkdir {name}"));
             lines.extend(write_files(root, &path)?);
