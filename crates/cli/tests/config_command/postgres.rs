@@ -119,7 +119,7 @@ fn certificates_that_other_members_or_postgresql_reject_are_reported() {
     for (trusted, code, expected) in [
         (format!("\u{feff}{own}{other}"), 0, "fine"),
         (other.clone(), 64, "does not lead to a CA in"),
-        (format!("{}{own}", other.trim_end()), 64, "joins END and BEGIN"),
+        (format!("{}{own}", other.trim_end()), 64, "line 1 is not in the standard form"),
     ] {
         machine.write("ca.crt", &trusted);
         let (found, output) = machine.run(&["config", "check", "howdah.yml"]);

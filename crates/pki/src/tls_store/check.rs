@@ -18,7 +18,7 @@ use crate::{Paths, TlsStore, files, pem};
 /// # Errors
 /// If it does not, or if the file cannot be read.
 pub fn pem_format(path: &Path) -> Result<(), TlsStoreError> {
-    pem::defect(&files::read(path)?).map_or(Ok(()), |defect| Err(content(path, &defect)))
+    pem::check_form(&files::read(path)?).map_err(|why| content(path, &why))
 }
 
 /// Verifies a member's own certificate in the same way as the other members do, as a client and as a server.
