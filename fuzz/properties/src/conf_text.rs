@@ -1,9 +1,9 @@
 //! Values that are written to PostgreSQL's configuration files and connection strings.
 
 use howdah_core::{DataId, MemberName};
+use howdah_pgdata::conf::file::ConfFile;
 use howdah_pgdata::conf::settings::{
-    application_name, clean_auto_conf, conninfo_value, parse_application_name, parse_sync_names,
-    quote, sync_names, with_include,
+    application_name, conninfo_value, parse_application_name, parse_sync_names, quote, sync_names,
 };
 
 use crate::text;
@@ -28,7 +28,7 @@ pub fn conf_text(bytes: &[u8]) -> bool {
         howdah_config::schema::time::parse(&text),
     ));
     check_connection_string(&text);
-    check_configuration_files(&text);
+    check_configuration_files(bytes);
     let first = text.lines().next().unwrap_or_default();
     check_names(first) || quoted
 }
@@ -63,20 +63,24 @@ fn check_connection_string(value: &str) {
     assert_eq!((config.get_user(), config.get_hosts().len()), (Some("a"), 1), "{string}");
 }
 
-fn check_configuration_files(text: &str) {
-    let (kept, removed) = clean_auto_conf(text, &MANAGED);
+fn check_configuration_files(bytes: &[u8]) {
+    let mut file = ConfFile::new(bytes);
+    assert!(file.bytes().starts_with(bytes));
+    let removed = file.remove(&MANAGED);
+    assert!(removed.iter().all(|name| MANAGED.contains(&name.as_str())));
+    assert!(file.settings().all(|(name, _)| !MANAGED.contains(&name.as_str())));
+    let kept = String::from_utf8_lossy(&file.bytes()).to_ascii_lowercase();
     let sets = |line: &str, name: &str| {
-        let line = line.trim_start().to_ascii_lowercase();
-        line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '=', '\t']))
+        line.trim_ascii_start()
+            .strip_prefix(name)
+            .is_some_and(|rest| rest.starts_with([' ', '=', '\t']))
     };
     assert!(!kept.lines().any(|line| MANAGED.iter().any(|name| sets(line, name))), "{kept}");
-    assert!(removed.iter().all(|name| MANAGED.contains(&name.as_str())));
-    let (again, more) = clean_auto_conf(&kept, &MANAGED);
-    // A carriage return at the end of a line is part of the line break.
-    assert_eq!((again.replace('\r', ""), more), (kept.replace('\r', ""), Vec::new()));
-    let included = with_include(text);
-    assert!(included.ends_with("include 'howdah.conf'\n"));
-    assert_eq!(with_include(&included).replace('\r', ""), included.replace('\r', ""));
+    file.include_howdah_last();
+    assert!(file.bytes().ends_with(b"include 'howdah.conf'\n"));
+    let mut again = ConfFile::new(&file.bytes());
+    again.include_howdah_last();
+    assert_eq!(again, file);
 }
 
 fn check_names(line: &str) -> bool {

@@ -2,6 +2,33 @@
 
 use std::collections::BTreeMap;
 
+use howdah_pgdata::conf::syntax;
+
+/// In these lists, PostgreSQL writes each item as an identifier (`GUC_LIST_QUOTE`).
+const LISTS_OF_IDENTIFIERS: [&str; 7] = [
+    "local_preload_libraries",
+    "oauth_validator_libraries",
+    "search_path",
+    "session_preload_libraries",
+    "shared_preload_libraries",
+    "temp_tablespaces",
+    "unix_socket_directories",
+];
+
+/// The other parameters of PostgreSQL itself that take several values (`GUC_LIST_INPUT`).
+const OTHER_LISTS: [&str; 10] = [
+    "createrole_self_grant",
+    "datestyle",
+    "debug_io_direct",
+    "listen_addresses",
+    "log_connections",
+    "log_destination",
+    "restrict_nonsystem_relation_kind",
+    "synchronized_standby_slots",
+    "synchronous_standby_names",
+    "wal_consistency_checking",
+];
+
 /// `None` removes the parameter.
 pub type Parameters = BTreeMap<String, Option<String>>;
 
@@ -15,12 +42,12 @@ pub struct SyntaxError {
 /// What this text after an equals sign means in `postgresql.conf`. A text that would be a syntax error there, such as a list
 /// without quotes, means itself.
 pub fn value(text: &str) -> String {
-    conf_value(text).unwrap_or_else(|| text.to_owned())
+    conf_value(text.as_bytes()).unwrap_or_else(|| text.to_owned())
 }
 
 /// Whether the whole text is one value in quotes.
 pub(crate) fn is_quoted(text: &str) -> bool {
-    quoted(text, true).is_some_and(|(_, rest)| rest.is_empty())
+    syntax::quoted(text.as_bytes()).is_some_and(|(_, rest)| rest.is_empty())
 }
 
 /// `None` if the text begins with neither an assignment nor `ALTER SYSTEM`, and so may be YAML.
@@ -35,14 +62,14 @@ pub fn parameters(text: &str) -> Option<Result<Parameters, SyntaxError>> {
 
 fn lines(text: &str) -> Result<Parameters, SyntaxError> {
     let mut all = Parameters::new();
-    for (nth, line) in text.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
+    for (nth, line) in text.lines().enumerate().filter(|(_, line)| !is_comment(line.as_bytes())) {
         let error = |what| SyntaxError { line: nth + 1, what };
-        let (name, rest) =
-            name(line.trim()).ok_or(error("write a name, an equals sign and a value"))?;
+        let (name, rest) = syntax::assignment(line.trim().as_bytes())
+            .ok_or(error("write a name, an equals sign and a value"))?;
         if name.starts_with("include") {
             return Err(error("files cannot be included; copy their lines here"));
         }
-        let value = conf_value(rest.trim_start().strip_prefix('=').unwrap_or(rest).trim_start());
+        let value = conf_value(rest);
         all.insert(name, Some(value.ok_or(error("write the value in single quotes"))?));
     }
     Ok(all)
@@ -54,10 +81,7 @@ fn statements(text: &str) -> Result<Parameters, SyntaxError> {
     while !rest.is_empty() {
         let Some((change, after)) = statement(rest) else {
             let line = text[..text.len() - rest.len()].matches('\n').count() + 1;
-            return Err(SyntaxError {
-                line,
-                what: "write `ALTER SYSTEM SET name = 'value';`, with one value",
-            });
+            return Err(SyntaxError { line, what: "write `ALTER SYSTEM SET name = 'value';`" });
         };
         all.extend(change);
         rest = without_comments(after);
@@ -91,70 +115,60 @@ fn assignment(text: &str) -> Option<(String, Option<String>, &str)> {
     if let Some(rest) = keyword(rest, "default") {
         return Some((name, None, rest));
     }
-    // SQL converts a word without quotes to lower case.
-    let (value, rest) = quoted(rest, false)
-        .or_else(|| word(rest).map(|(name, rest)| (name.to_lowercase(), rest)))?;
-    Some((name, Some(value), rest))
-}
-
-fn conf_value(text: &str) -> Option<String> {
-    let (value, rest) = match quoted(text, true) {
-        Some(found) => found,
-        // On a command line, `a#b` is more likely a value than one with a comment.
-        None => word(text)
-            .filter(|(_, rest)| !rest.starts_with('#'))
-            .map(|(value, rest)| (value.to_owned(), rest))?,
-    };
-    is_comment(rest).then_some(value)
-}
-
-/// The string at the beginning of the text, and the rest. `postgresql.conf` `has_escapes` with a backslash, and SQL has none.
-fn quoted(text: &str, has_escapes: bool) -> Option<(String, &str)> {
-    let mut bytes = Vec::new();
-    let mut rest = text.strip_prefix('\'')?.as_bytes();
-    loop {
-        let (byte, length) = match rest {
-            [] => return None,
-            [b'\'', b'\'', ..] => (b'\'', 2),
-            [b'\'', after @ ..] => {
-                return Some((String::from_utf8(bytes).ok()?, &text[text.len() - after.len()..]));
-            }
-            [b'\\', after @ ..] if has_escapes => {
-                escape(after).map(|(byte, length)| (byte, length + 1))?
-            }
-            [byte, ..] => (*byte, 1),
-        };
-        bytes.push(byte);
-        rest = &rest[length..];
+    let is_string = rest.starts_with('\'');
+    let (first, mut rest) = item(rest)?;
+    let mut items = vec![first];
+    while let Some(after) = rest.trim_start().strip_prefix(',') {
+        let (next, after) = item(after.trim_start())?;
+        items.push(next);
+        rest = after;
     }
+    if LISTS_OF_IDENTIFIERS.contains(&name.as_str()) {
+        // A single string is taken for the whole list, as in postgresql.conf.
+        if items.len() > 1 || !is_string {
+            items = items.into_iter().map(as_identifier).collect();
+        }
+    } else if items.len() > 1 && !OTHER_LISTS.contains(&name.as_str()) && !name.contains('.') {
+        return None;
+    }
+    Some((name, Some(items.join(", ")), rest))
 }
 
-/// The byte that the text after a backslash stands for, and how much of the text that takes.
-fn escape(text: &[u8]) -> Option<(u8, usize)> {
-    let digits = text.iter().take(3).take_while(|digit| (b'0'..=b'7').contains(digit));
-    let byte = match *text.first()? {
-        b'0'..=b'7' => digits.clone().fold(0_u8, |sum, digit| sum << 3 | (digit - b'0')),
-        b'b' => 8,
-        b'f' => 12,
-        b'n' => b'\n',
-        b'r' => b'\r',
-        b't' => b'\t',
-        other => other,
+/// The string, identifier or number at the beginning of the text, and the rest.
+fn item(text: &str) -> Option<(String, &str)> {
+    let Some(quote) = text.chars().next().filter(|first| ['\'', '"'].contains(first)) else {
+        // SQL converts a word without quotes to lower case.
+        let (word, rest) = text.split_at_checked(syntax::word(text.as_bytes())?.0.len())?;
+        return Some((word.to_lowercase(), rest));
     };
-    Some((byte, digits.count().max(1)))
+    let (mut parts, mut rest) = (Vec::new(), text);
+    while let Some(inside) = rest.strip_prefix(quote) {
+        let (part, after) = inside.split_once(quote)?;
+        parts.push(part);
+        rest = after;
+    }
+    Some((parts.join(&quote.to_string()), rest))
 }
 
-/// The characters that a value without quotes can have, and the rest.
-fn word(text: &str) -> Option<(&str, &str)> {
-    let end =
-        text.find(|c: char| !c.is_alphanumeric() && !"_.:/+-".contains(c)).unwrap_or(text.len());
-    (end > 0).then(|| text.split_at(end))
+fn as_identifier(item: String) -> String {
+    let is_plain = item.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
+    if is_plain && !item.is_empty() { item } else { howdah_pgdata::session::identifier(&item) }
+}
+
+fn conf_value(text: &[u8]) -> Option<String> {
+    let (value, rest) = syntax::value(text)?;
+    // On a command line, `a#b` is more likely a value than one with a comment.
+    let continues = rest.starts_with(b"#") && !text.starts_with(b"'");
+    if continues || !is_comment(rest) {
+        return None;
+    }
+    String::from_utf8(value).ok()
 }
 
 fn name(text: &str) -> Option<(String, &str)> {
-    let end =
-        text.find(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c)).unwrap_or(text.len());
-    (end > 0).then(|| (text[..end].to_ascii_lowercase(), &text[end..]))
+    let (name, _) = syntax::name(text.as_bytes())?;
+    let rest = text.get(name.len()..)?;
+    Some((name, rest))
 }
 
 /// The text after this keyword.
@@ -162,8 +176,8 @@ fn keyword<'a>(text: &'a str, wanted: &str) -> Option<&'a str> {
     name(text).filter(|(found, _)| found == wanted).map(|(_, rest)| without_comments(rest))
 }
 
-fn is_comment(text: &str) -> bool {
-    text.trim_start().chars().next().is_none_or(|first| first == '#')
+fn is_comment(text: &[u8]) -> bool {
+    text.trim_ascii_start().first().is_none_or(|first| *first == b'#')
 }
 
 /// Skips the white space and the comments of both forms at the beginning.
@@ -216,6 +230,25 @@ mod tests {
         let reset =
             parameters("ALTER SYSTEM RESET a; ALTER SYSTEM SET b = DEFAULT").unwrap().unwrap();
         assert_eq!(reset, Parameters::from([("a".to_owned(), None), ("b".to_owned(), None)]));
+    }
+
+    #[test]
+    fn alter_system_takes_a_list() {
+        for (assignment, name, value) in [
+            ("shared_preload_libraries TO a, 'b'", "shared_preload_libraries", "a, b"),
+            (
+                "search_path = \"$user\", Public, 'it''s'",
+                "search_path",
+                "\"$user\", public, \"it's\"",
+            ),
+            ("search_path = \"Sales\"", "search_path", "\"Sales\""),
+            ("search_path = \"my schema\"", "search_path", "\"my schema\""),
+            ("shared_preload_libraries = 'a,b'", "shared_preload_libraries", "a,b"),
+            ("DateStyle = ISO,'MDY'", "datestyle", "iso, MDY"),
+        ] {
+            let expected = Parameters::from([(name.to_owned(), Some(value.to_owned()))]);
+            assert_eq!(parameters(&format!("ALTER SYSTEM SET {assignment};")), Some(Ok(expected)));
+        }
     }
 
     #[test]

@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::conf::file::ConfFile;
 use crate::conf::hba::HBA_FILE;
-use crate::conf::prepare::{bytes_of, read_text};
 use crate::data::layout::entries;
 use crate::files::{self, FileError};
 
@@ -15,8 +15,6 @@ use crate::files::{self, FileError};
 const DEBIAN: &str = "/etc/postgresql";
 /// The commands of `howdah init` give the main file this name, so that Debian's tools ignore the cluster.
 const UNUSED: &str = "postgresql.conf.unused";
-/// PostgreSQL's limit for nested files.
-const MAX_DEPTH: u32 = 10;
 /// These parameters name files and directories of the previous installation, which other members do not have.
 const LOCATIONS: [&str; 5] =
     ["data_directory", "hba_file", "ident_file", "external_pid_file", "stats_temp_directory"];
@@ -39,20 +37,20 @@ pub fn take_over(
         tracing::warn!("{} does not exist, and no other configuration was found", own.display());
         return Ok(None);
     };
-    let lines = with_includes(&main, 0)?;
+    let mut original = ConfFile::read_with_includes(&main)?;
     for (parameter, name) in [("hba_file", "pg_hba.conf"), ("ident_file", "pg_ident.conf")] {
-        let from = last_value(&lines, parameter).unwrap_or_else(|| main.with_file_name(name));
+        let from = original.path_in(parameter).unwrap_or_else(|| main.with_file_name(name));
         if let Some(content) = files::read_if_there(&from)? {
             files::write_atomic(&data_dir.join(name), &content, 0o600)?;
         }
     }
-    let mut text = format!("# Howdah took this file over from {:?}.\n", main.display().to_string());
-    for line in &lines {
-        let is_location = setting(line).is_some_and(|(name, _)| LOCATIONS.contains(&&*name));
-        text.extend([if is_location { "#" } else { "" }, line, "\n"]);
-    }
+    original.comment_out(&LOCATIONS);
+    let mut copy = ConfFile::new(
+        format!("# Howdah took this file over from {:?}.", main.display().to_string()).as_bytes(),
+    );
+    copy.append(original);
     // Written last, because it shows that the work is done.
-    files::write_atomic(&own, &bytes_of(&text), 0o600)?;
+    copy.write(&own)?;
     Ok(Some(main))
 }
 
@@ -88,7 +86,7 @@ pub fn debian_cluster(data_dir: &Path) -> Option<(u32, PathBuf)> {
 fn naming(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> {
     let is_ours = |main: &PathBuf| {
         let dir =
-            with_includes(main, 0).ok().and_then(|lines| last_value(&lines, "data_directory"));
+            ConfFile::read_with_includes(main).ok().and_then(|file| file.path_in("data_directory"));
         dir.and_then(|dir| fs::canonicalize(dir).ok())
             .is_some_and(|dir| Some(dir) == fs::canonicalize(data_dir).ok())
     };
@@ -101,58 +99,6 @@ fn naming(data_dir: &Path, debian: &Path) -> Result<Option<PathBuf>, FileError> 
 
 fn main_file(dir: &Path) -> Option<PathBuf> {
     ["postgresql.conf", UNUSED].into_iter().map(|name| dir.join(name)).find(|main| main.exists())
-}
-
-/// The lines of a file, with the lines of each included file, except Howdah's, in the place of its directive.
-pub(super) fn with_includes(file: &Path, depth: u32) -> Result<Vec<String>, FileError> {
-    let mut lines = Vec::new();
-    for line in read_text(file)?.lines() {
-        let directive = setting(line).filter(|_| depth < MAX_DEPTH);
-        let included = match directive.map(|(name, value)| (name, file.with_file_name(value))) {
-            Some((name, path)) if name == "include" || name == "include_if_exists" => vec![path],
-            Some((name, dir)) if name == "include_dir" => {
-                let is_read = |name: &str| name.ends_with(".conf") && !name.starts_with('.');
-                let mut paths = entries(&dir)?;
-                paths.retain(|path| {
-                    is_read(&path.file_name().unwrap_or_default().to_string_lossy())
-                });
-                paths
-            }
-            _ => {
-                lines.push(line.to_owned());
-                continue;
-            }
-        };
-        lines.push(format!("#{line}"));
-        for path in
-            included.into_iter().filter(|path| !path.ends_with(super::adopted_values::HOWDAH_CONF))
-        {
-            lines.extend(with_includes(&path, depth + 1)?);
-        }
-    }
-    Ok(lines)
-}
-
-fn last_value(lines: &[String], parameter: &str) -> Option<PathBuf> {
-    let mut settings = lines.iter().rev().filter_map(|line| setting(line));
-    settings.find(|(name, _)| name == parameter).map(|(_, value)| value)
-}
-
-/// The name in a line, in lower case, and its value as a path.
-pub(super) fn setting(line: &str) -> Option<(String, PathBuf)> {
-    let line = line.trim_start();
-    if line.starts_with('#') {
-        return None;
-    }
-    let (name, rest) =
-        line.split_at(line.find(|c: char| !c.is_ascii_alphanumeric() && !"_.".contains(c))?);
-    let rest = rest.trim_start_matches([' ', '\t', '=']);
-    let value = match rest.strip_prefix('\'') {
-        Some(quoted) => quoted.replace("''", "\0").split('\'').next()?.replace('\0', "'"),
-        None => rest.split([' ', '\t', '#']).next()?.to_owned(),
-    };
-    let path = String::from_utf8_lossy(&bytes_of(&value)).into_owned();
-    (!name.is_empty()).then(|| (name.to_ascii_lowercase(), path.into()))
 }
 
 #[cfg(test)]

@@ -6,15 +6,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::adopted_conf::{setting, with_includes};
-use super::prepare::{bytes_of, read_text};
-use super::settings::{AT_LEAST, RESERVED, is_patronis};
+use super::file::{ConfFile, HOWDAH_CONF};
+use super::settings::{AT_LEAST, RESERVED};
 use crate::data::control::ControlData;
 use crate::files::{self, FileError};
 use crate::install::data_major;
 use crate::versions;
 
-pub(super) const HOWDAH_CONF: &str = "howdah.conf";
 /// Howdah has a default for these parameters, but works with any value.
 const ANY_VALUE: [&str; 7] = [
     "max_slot_wal_keep_size",
@@ -31,13 +29,16 @@ type Values = BTreeMap<String, String>;
 /// Patroni's own file repeats its configuration, which Howdah reads from the source.
 fn own_file(data_dir: &Path) -> Result<PathBuf, FileError> {
     let main = data_dir.join("postgresql.conf");
-    Ok(if is_patronis(&read_text(&main)?) { data_dir.join("postgresql.base.conf") } else { main })
+    Ok(if ConfFile::read(&main)?.is_patronis() {
+        data_dir.join("postgresql.base.conf")
+    } else {
+        main
+    })
 }
 
 pub fn values_in(file: &Path) -> Result<Values, FileError> {
-    let lines = with_includes(file, 0)?;
-    let settings = lines.iter().filter_map(|line| setting(line));
-    Ok(settings.map(|(name, value)| (name, value.display().to_string())).collect())
+    let all = ConfFile::read_with_includes(file)?;
+    Ok(all.settings().map(|(name, value)| (name, value.display().to_string())).collect())
 }
 
 fn is_kept(name: &str, value: &str) -> bool {
@@ -97,10 +98,9 @@ fn record_used(data_dir: &Path, mut used: Values, configured: &Values) -> Result
     if used.is_empty() {
         return Ok(());
     }
-    let mut text =
-        read_text(&file)? + "\n# The server had these values before Howdah adopted it.\n";
+    let mut text = "# The server had these values before Howdah adopted it.\n".to_owned();
     text.extend(used.iter().map(|(name, value)| format!("{name} = {value}\n")));
-    files::write_atomic(&std::fs::canonicalize(&file).unwrap_or(file), &bytes_of(&text), 0o600)
+    ConfFile::edit(&file, |own| own.append(ConfFile::new(text.as_bytes()))).map(drop)
 }
 
 #[cfg(test)]

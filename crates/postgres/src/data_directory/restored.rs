@@ -4,12 +4,11 @@
 //! therefore runs only while the directory is empty, and [`Marker::Restoring`] is set until the data is complete.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use howdah_pgdata::conf::prepare::{bytes_of, read_text};
-use howdah_pgdata::conf::settings::{RECOVERY_TARGETS, clean_auto_conf, quote};
+use howdah_pgdata::conf::file::ConfFile;
+use howdah_pgdata::conf::settings::RECOVERY_TARGETS;
 use howdah_pgdata::data::control::{ClusterControlState, ControlData};
 use howdah_pgdata::data::datadir::{self, DataDir, Marker};
 use howdah_pgdata::data::layout::{Layout, Stage, WORK_DIR, entries, is_volume};
@@ -130,7 +129,7 @@ pub async fn recover(
     mut on_line: impl FnMut(&str) + Send,
 ) -> Result<(), RequestError> {
     let auto = data_dir.join("postgresql.auto.conf");
-    let before = read_text(&auto)?;
+    let before = ConfFile::read(&auto)?;
     prepare_recovery(data_dir, &how)?;
     let prepared = ControlData::read(install, data_dir).await?.max_prepared_transactions;
     let server = install.tool("postgres").with_environment().arg("--single").arg("-D");
@@ -151,7 +150,7 @@ pub async fn recover(
         on_line(line);
     };
     let ended = server.arg("--hot_standby=off").arg(NO_DATABASE).run_unchecked(log).await?;
-    files::write_atomic(&auto, &bytes_of(&before), 0o600)?;
+    before.write(&auto)?;
     without_recovery_parameters(&auto, how.parameters.keys().map(String::as_str))?;
     let is_done = match how.parameters.get("recovery_target_action") {
         Some(action) if action == "shutdown" => ended.status.code() == Some(TARGET_REACHED),
@@ -172,15 +171,17 @@ fn prepare_recovery(data_dir: &Path, how: &Recovery<'_>) -> Result<(), RequestEr
     if how.settings == OfData::NotOfRecovery {
         without_recovery_parameters(&auto, [])?;
     }
-    let kept = if how.settings == OfData::Nothing { String::new() } else { read_text(&auto)? };
     // Not on the command line, because `restore_command` can contain secrets. Without an archive, the WAL in the backup
     // must suffice.
-    let mut text = format!("restore_command = 'false'\n{kept}\n");
-    for (name, value) in &how.parameters {
-        let line = format!("{name} = {}", quote(name, value)?);
-        let _ = writeln!(text, "{}", line.bytes().map(char::from).collect::<String>());
+    let mut file = ConfFile::default();
+    file.set("restore_command", "false")?;
+    if how.settings != OfData::Nothing {
+        file.append(ConfFile::read(&auto)?);
     }
-    files::write_atomic(&auto, &bytes_of(&text), 0o600)?;
+    for (name, value) in &how.parameters {
+        file.set(name, value)?;
+    }
+    file.write(&auto)?;
     for name in ["standby.signal", "recovery.signal", "postmaster.pid"] {
         files::remove_if_there(&data_dir.join(name))?;
     }
@@ -219,8 +220,7 @@ fn without_recovery_parameters<'a>(
 ) -> Result<(), FileError> {
     let others = ["restore_command", "recovery_target_action", "recovery_target_timeline"];
     let names: Vec<&str> = more.into_iter().chain(RECOVERY_TARGETS).chain(others).collect();
-    let (kept, removed) = clean_auto_conf(&read_text(file)?, &names);
-    if removed.is_empty() { Ok(()) } else { files::write_atomic(file, &bytes_of(&kept), 0o600) }
+    ConfFile::edit(file, |file| drop(file.remove(&names))).map(drop)
 }
 
 /// Makes the data that of a standby, and durable.

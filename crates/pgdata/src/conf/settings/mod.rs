@@ -1,7 +1,7 @@
 //! Renders PostgreSQL's configuration as text; [`crate::conf::prepare`] writes it.
 //!
 //! `postgresql.conf` remains as initdb or the user wrote it, except that its last line includes
-//! `howdah.conf`; see also [`without_patronis_values`]. Parameters that must take precedence over `postgresql.auto.conf` and never change
+//! `howdah.conf`. Parameters that must take precedence over `postgresql.auto.conf` and never change
 //! while the server runs are on the command line ([`PgSettings::pinned`]). All parameters that
 //! Howdah controls are removed from `postgresql.auto.conf`.
 //!
@@ -27,10 +27,7 @@ pub use conf::{
     AT_LEAST, RECOVERY_TARGETS, RESERVED, Rendered, SetBy, overruled, planned, render_conf,
 };
 pub use sync_names::{parse_sync_names, sync_names};
-pub use text::{
-    boolean, clean_auto_conf, conninfo_value, host_options, is_patronis, quote, with_include,
-    without_patronis_values,
-};
+pub use text::{boolean, conninfo_value, host_options, quote};
 pub use tls::replaces_tls;
 
 /// PostgreSQL truncates longer names. In bytes.

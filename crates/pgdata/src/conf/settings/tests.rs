@@ -13,24 +13,6 @@ fn quoted_values_cannot_end_early() {
 }
 
 #[test]
-fn include_line_is_last_and_not_repeated() {
-    let once = with_include("port = 1\n\n");
-    assert_eq!(once, "port = 1\ninclude 'howdah.conf'\n");
-    assert_eq!(with_include(&once), once);
-    let appended = format!("{once}fsync = off\n");
-    assert_eq!(with_include(&appended), "port = 1\nfsync = off\ninclude 'howdah.conf'\n");
-    assert_eq!(with_include(""), "include 'howdah.conf'\n");
-}
-
-#[test]
-fn only_controlled_parameters_are_removed_from_auto_conf() {
-    let text = "# c\nprimary_conninfo = 'host=x'\nwork_mem = '4MB'\n  PORT='5'\nport_x = 1\n";
-    let (kept, removed) = clean_auto_conf(text, &["primary_conninfo", "port"]);
-    assert_eq!(kept, "# c\nwork_mem = '4MB'\nport_x = 1\n");
-    assert_eq!(removed, ["primary_conninfo", "port"]);
-}
-
-#[test]
 fn application_name_contains_the_data_id() {
     let name = application_name(&MemberName::from("pg-1"), DataId(0xab)).unwrap();
     assert_eq!(name, "pg-1-00000000000000ab");
