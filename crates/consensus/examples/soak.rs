@@ -62,16 +62,6 @@ fn renewal(number: u64) -> Command {
     })
 }
 
-/// Size of the files in `dir` and its subdirectories, in bytes.
-fn directory_size(dir: &Path) -> std::io::Result<u64> {
-    std::fs::read_dir(dir)?
-        .map(|item| {
-            let (path, meta) = item.and_then(|item| Ok((item.path(), item.metadata()?)))?;
-            if meta.is_dir() { directory_size(&path) } else { Ok(meta.len()) }
-        })
-        .sum()
-}
-
 async fn start(dir: &Path) -> Result<Node, Failure> {
     let node = Node::open(options(dir)).await?;
     node.start();
@@ -98,11 +88,11 @@ async fn soak(dir: &Path, renewals: u64, concurrent: u64) -> Result<u64, Failure
         }
         done += many;
         if done % (concurrent * 50) == 0 || done == renewals {
-            largest = largest.max(directory_size(dir)?);
+            largest = largest.max(howdah_os::files::bytes_below(dir));
         }
         if done % (concurrent * 1000) == 0 || done == renewals {
             let rate = done as f64 / began.elapsed().as_secs_f64();
-            let size = directory_size(dir)?;
+            let size = howdah_os::files::bytes_below(dir);
             println!("{done} renewals, {rate:.0}/s, {size} bytes, maximum {largest}");
         }
     }

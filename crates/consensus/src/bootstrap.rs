@@ -25,8 +25,8 @@ use howdah_rpc::raft::{HelloResponse, JoinRequest, JoinResponse};
 use openraft::error::{InitializeError, RaftError};
 use tokio::time::{Instant, sleep};
 
+use crate::context::Fatal;
 use crate::context::greeting::{self, Apart};
-use crate::context::{Fatal, lock};
 use crate::node::NodeCore;
 use crate::store::Identity;
 use crate::types::Peer;
@@ -97,7 +97,7 @@ pub(crate) fn decide(me: &Identity, answers: &[(String, Option<HelloResponse>)])
 /// Runs until this node belongs to a group.
 pub(crate) async fn run(core: &NodeCore) {
     let result = try_run(core).await;
-    lock(&core.context.heard).stop_waiting();
+    core.context.heard.lock().stop_waiting();
     if let Err(error) = result {
         core.context.fail(Fatal::Storage(format!("cannot join or found a Raft group: {error}")));
     }
@@ -133,7 +133,7 @@ async fn try_run(core: &NodeCore) -> io::Result<()> {
             }
             Next::Claim if context.options.is_witness || identity.referral.is_some() => {}
             Next::Claim
-                if started.elapsed() < listening || lock(&context.heard).is_called(listening) => {}
+                if started.elapsed() < listening || context.heard.lock().is_called(listening) => {}
             Next::Claim => {
                 if let Some(why) = context.options.founding_refusal.clone() {
                     context.fail(Fatal::MayNotFound(why));
@@ -165,7 +165,7 @@ type Answers = Vec<(String, Option<HelloResponse>)>;
 /// Asks all partners. `named` collects the members that this machine, or another one without a group, remembers.
 async fn ask_partners(core: &NodeCore, me: &Identity, named: &mut Addresses) -> Answers {
     let context = &core.context;
-    let callers = lock(&core.context.heard).callers();
+    let callers = core.context.heard.lock().callers();
     named.extend(context.memory.iter().flat_map(|memory| memory.members.clone()));
     named.remove(&context.options.member);
     let referred = me.referral.iter().flat_map(|referral| &referral.addresses);
@@ -194,8 +194,10 @@ async fn ask_partners(core: &NodeCore, me: &Identity, named: &mut Addresses) -> 
     if let Some(file) = context.options.memory.clone().filter(|_| context.memory.is_some()) {
         answers.retain(|(address, answer)| answer.is_some() || callers.contains(address));
         match awaited.is_empty() || has_group {
-            true => lock(&context.heard).stop_waiting(),
-            false => lock(&context.heard)
+            true => context.heard.lock().stop_waiting(),
+            false => context
+                .heard
+                .lock()
                 .note(Apart::Awaits { members: awaited.keys().cloned().collect(), file }),
         }
     }

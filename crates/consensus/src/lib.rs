@@ -33,11 +33,12 @@ mod wire;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use howdah_core::ids::millis;
 pub use howdah_core::status::RaftStatus;
 use howdah_core::{ClusterState, Command, MemberName, Settings, WallTime};
 use howdah_rpc::access::Access;
@@ -45,6 +46,7 @@ use howdah_rpc::channel::BadAddress;
 use howdah_rpc::raft::raft_server::RaftServer;
 use openraft::storage::RaftLogStorage as _;
 use openraft::{Config, Raft, SnapshotPolicy};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
@@ -118,10 +120,6 @@ pub struct Node {
     tasks: Arc<Mutex<Vec<JoinHandle<()>>>>,
     /// The index of the last entry that the store had when it was opened; 0 if it had none.
     pub last_log_at_open: u64,
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn wall_time() -> WallTime {
@@ -216,7 +214,7 @@ impl Node {
 
     /// Starts Raft, joins or founds a group, and then maintains the membership. Further calls have no effect.
     pub fn start(&self) {
-        let mut tasks = context::lock(&self.tasks);
+        let mut tasks = self.tasks.lock();
         if tasks.is_empty() {
             self.start_with(|_, task| tasks.push(tokio::spawn(task())));
         }
@@ -295,7 +293,7 @@ impl Node {
             }
             Apart::Stopped(_) | Apart::Awaits { .. } => false,
         };
-        let heard = context::lock(&context.heard).apart().filter(|apart| !is_decided(apart));
+        let heard = context.heard.lock().apart().filter(|apart| !is_decided(apart));
         context.identity().rival.map(Apart::Stopped).or(heard)
     }
 
@@ -343,7 +341,7 @@ impl Node {
     /// # Errors
     /// If the store cannot be closed. Everything that was acknowledged is on disk nevertheless.
     pub async fn shutdown(&self) -> io::Result<()> {
-        let tasks = std::mem::take(&mut *context::lock(&self.tasks));
+        let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in &tasks {
             task.abort();
         }

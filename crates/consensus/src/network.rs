@@ -12,8 +12,8 @@
 //! acknowledgements, or panic.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::NodeId;
@@ -26,12 +26,13 @@ use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::{Notify, oneshot};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::context::{NodeContext, lock};
+use crate::context::NodeContext;
 use crate::types::{LogId, Peer, Snapshot, Types, Vote};
 use crate::wire::{AppendAnswer, Candidacy, last_entry};
 
@@ -78,14 +79,14 @@ struct LateAnswer {
 
 impl LateAnswer {
     fn put(&self, vote: Vote, answer: AppendAnswer) {
-        *lock(&self.answer) = Some((vote, answer));
+        *self.answer.lock() = Some((vote, answer));
         self.arrived.notify_one();
     }
 
     /// Each answer is reported once, so a peer that has fallen silent does not seem to respond.
     async fn take(&self, vote: Vote) -> AppendAnswer {
         loop {
-            let known = lock(&self.answer).take().filter(|(of, _)| *of == vote);
+            let known = self.answer.lock().take().filter(|(of, _)| *of == vote);
             match known {
                 Some((_, answer)) => return answer,
                 None => self.arrived.notified().await,
@@ -131,7 +132,7 @@ impl Link {
         tokio::select! {
             biased;
             answer = own => {
-                lock(&self.late_answer.answer).take();
+                self.late_answer.answer.lock().take();
                 answer.map_err(network)?
             }
             answer = earlier => self.check_regressed().map(|()| answer),

@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
-use crate::context::{ENCODING, REMOVED_KEY, greeting, lock};
+use crate::context::{ENCODING, REMOVED_KEY, greeting};
 use crate::membership;
 use crate::node::NodeCore;
 use crate::propose::propose_here;
@@ -61,7 +61,7 @@ impl RaftService {
         let core = &self.0;
         let ours = context.cluster_id();
         if ours == 0 {
-            lock(&context.heard).note_message(envelope.cluster_id);
+            context.heard.lock().note_message(envelope.cluster_id);
             return Err(Status::unavailable("this node has not joined a group yet"));
         }
         if context.is_stopped() {
@@ -204,7 +204,9 @@ impl Raft for RaftService {
             && (identity.cluster_id == 0 || identity.founding)
             && !request.address.is_empty()
         {
-            lock(&context.heard)
+            context
+                .heard
+                .lock()
                 .note_caller(request.cluster_id, is_in_scope.then_some(request.address));
         }
         let same_group = identity.cluster_id != 0 && request.cluster_id == identity.cluster_id;

@@ -11,13 +11,14 @@ use std::net::Shutdown;
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::socket::{MsgFlags, send};
 use nix::sys::timerfd::TimerFd;
+use parking_lot::Mutex;
 
 use crate::frame::{FrameError, Frames, encode};
 
@@ -83,7 +84,7 @@ impl Drop for Shared {
     fn drop(&mut self) {
         // Ends the reading thread, which has only a weak reference and its own copy of the
         // descriptor.
-        let _ = lock(&self.writer).shutdown(Shutdown::Both);
+        let _ = self.writer.lock().shutdown(Shutdown::Both);
     }
 }
 
@@ -120,7 +121,7 @@ impl GuardClient {
                 // SAFETY: the guard has passed this timer to this process, and `TAKEN` ensures that nothing else owns it.
                 let timer = status.watchdog_fd.map(|fd| unsafe { TimerFd::from_raw_fd(fd) });
                 timer.iter().try_for_each(close_on_exec)?;
-                *lock(&client.shared.watchdog) = timer;
+                *client.shared.watchdog.lock() = timer;
             }
             _ => {}
         }
@@ -133,7 +134,7 @@ impl GuardClient {
     }
 
     pub(crate) fn take_watchdog(&self) -> Option<TimerFd> {
-        lock(&self.shared.watchdog).take()
+        self.shared.watchdog.lock().take()
     }
 
     /// Uses a socket whose other end is a guard.
@@ -154,8 +155,8 @@ impl GuardClient {
             read(reader, &weak, &outbox);
             if let Some(shared) = weak.upgrade() {
                 // Dropping the functions ends all pending calls.
-                lock(&shared.waiting).calls = None;
-                let _ = lock(&shared.writer).shutdown(Shutdown::Both);
+                shared.waiting.lock().calls = None;
+                let _ = shared.writer.lock().shutdown(Shutdown::Both);
             }
             let _ = outbox.send(Event::GuardGone);
         })?;
@@ -180,7 +181,7 @@ impl GuardClient {
         on_reply: impl FnOnce(Reply) + Send + 'static,
     ) -> Result<u64, GuardCallError> {
         let id = {
-            let mut waiting = lock(&self.shared.waiting);
+            let mut waiting = self.shared.waiting.lock();
             let id = waiting.next;
             waiting.next += 1;
             waiting.calls.as_mut().ok_or(GuardCallError::Gone)?.insert(id, Box::new(on_reply));
@@ -197,14 +198,14 @@ impl GuardClient {
     }
 
     fn forget(&self, id: u64) {
-        if let Some(calls) = lock(&self.shared.waiting).calls.as_mut() {
+        if let Some(calls) = self.shared.waiting.lock().calls.as_mut() {
             calls.remove(&id);
         }
     }
 
     fn send(&self, message: &FromAgent) -> Result<(), GuardCallError> {
         let frame = encode(message)?;
-        let mut writer = lock(&self.shared.writer);
+        let mut writer = self.shared.writer.lock();
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         let written = match send(writer.as_raw_fd(), &frame, flags) {
             Ok(written) => written,
@@ -249,7 +250,7 @@ fn read(mut reader: UnixStream, shared: &std::sync::Weak<Shared>, events: &mpsc:
                 Ok(Some(FromGuard::Reply { id, reply })) => {
                     let Some(shared) = shared.upgrade() else { return };
                     let on_reply =
-                        lock(&shared.waiting).calls.as_mut().and_then(|calls| calls.remove(&id));
+                        shared.waiting.lock().calls.as_mut().and_then(|calls| calls.remove(&id));
                     // The caller may have timed out.
                     if let Some(on_reply) = on_reply {
                         on_reply(reply);
@@ -258,12 +259,6 @@ fn read(mut reader: UnixStream, shared: &std::sync::Weak<Shared>, events: &mpsc:
             }
         }
     }
-}
-
-/// Ignores a panic of another thread that held the lock: every change is one step, so the
-/// value is consistent.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! expiry of tokens.
 
 use howdah_core::WallTime;
+use howdah_core::ids::millis;
 
 /// The boot clock, which continues while the machine is suspended.
 pub use howdah_os::clock::boot_now as boot;
@@ -11,7 +12,7 @@ pub use howdah_os::clock::boot_now as boot;
 #[allow(clippy::disallowed_methods, reason = "decisions do not use it")]
 pub fn wall() -> WallTime {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    WallTime(since.map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX)))
+    WallTime(since.map_or(0, millis))
 }
 
 /// A time for display.

@@ -69,6 +69,15 @@ fn replace_through(incomplete: &Path, path: &Path, contents: &[u8], mode: u32) -
     sync_dir(parent(path))
 }
 
+/// The size of the files below `dir`, without following links. They can disappear meanwhile.
+pub fn bytes_below(dir: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(meta) if meta.is_dir() => bytes_below(&entry.path()),
+        meta => meta.map_or(0, |meta| meta.len()),
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

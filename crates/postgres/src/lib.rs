@@ -16,7 +16,6 @@ pub mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod local;
-mod lock;
 pub mod log_copy;
 pub mod probes;
 pub mod problems;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_config::Config;
@@ -15,8 +15,7 @@ use howdah_core::text::plain;
 use howdah_pgdata::data::datadir::Marker;
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::server::server_log::log_files;
-
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 const IDLE_PAUSE: Duration = Duration::from_millis(250);
 /// With [`CHUNK_BYTES`], this keeps a flood of messages from displacing those of the agent.
@@ -127,7 +126,7 @@ impl LogCopy {
     }
 
     fn copy_next_lines(&self) -> bool {
-        let text = self.0.as_ref().map(|tail| lock(tail).read()).unwrap_or_default();
+        let text = self.0.as_ref().map(|tail| tail.lock().read()).unwrap_or_default();
         for line in text.lines() {
             tracing::info!(target: "postgresql", "{}", plain(&line.replace('\t', "    ")));
         }
@@ -136,7 +135,7 @@ impl LogCopy {
 
     /// Called before a start, so that its messages are not mistaken for a part of a copy.
     pub(super) fn skip_copied_log(&self) {
-        if let Some(mut tail) = self.0.as_ref().and_then(|tail| tail.try_lock().ok()) {
+        if let Some(mut tail) = self.0.as_ref().and_then(|tail| tail.try_lock()) {
             tail.skip_copied();
         }
     }

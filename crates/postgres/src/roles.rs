@@ -17,7 +17,6 @@ use howdah_pgdata::session::{Session, SessionError};
 use crate::configuration::Configuration;
 use crate::context::Context;
 use crate::error::RequestError;
-use crate::lock::lock;
 use crate::sessions::Sessions;
 
 const ROLES_LIMIT: Duration = Duration::from_secs(10);
@@ -207,7 +206,7 @@ impl Roles {
         let host = host.trim_matches(['[', ']']).to_owned();
         let tls =
             self.configuration.server_tls().map(|paths| (paths, self.context.install().major));
-        let last_address = lock(&self.configuration.addresses).unresolved.get(&host).copied();
+        let last_address = self.configuration.addresses.lock().unresolved.get(&host).copied();
         Ok(Source {
             host,
             last_address,

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::login::Login;
@@ -68,7 +68,7 @@ impl SessionActivity {
         if self.is_logged_in.load(Relaxed) {
             return None;
         }
-        Some(self.login.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.login.lock())
     }
 
     pub fn age(&self) -> Duration {

@@ -5,9 +5,10 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use howdah_core::options::proxy::{Network, permits};
+use parking_lot::RwLock;
 use rustls::ServerConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -28,7 +29,7 @@ pub struct Admission {
 
 impl Admission {
     pub fn set_allowlist(&self, allowlist: &[Network]) {
-        allowlist.clone_into(&mut self.allowlist.write().unwrap_or_else(PoisonError::into_inner));
+        allowlist.clone_into(&mut self.allowlist.write());
     }
 
     pub fn set_certificate(&self, certificate: Option<&ServerConfig>) {
@@ -37,16 +38,16 @@ impl Admission {
             config.send_tls13_tickets = 0;
             Arc::new(config)
         });
-        *self.certificate.write().unwrap_or_else(PoisonError::into_inner) = certificate;
+        *self.certificate.write() = certificate;
     }
 
     pub fn certificate(&self) -> Option<Arc<ServerConfig>> {
-        self.certificate.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.certificate.read().clone()
     }
 
     /// The error for a client that may not connect.
     pub fn refusal(&self, client: IpAddr) -> Option<ErrorResponse> {
-        let allowlist = self.allowlist.read().unwrap_or_else(PoisonError::into_inner);
+        let allowlist = self.allowlist.read();
         (!permits(&allowlist, client)).then(|| ErrorResponse {
             hint: "Add its network to proxy.allowlist.".to_owned(),
             ..ErrorResponse::new(NOT_AUTHORIZED, format!("the proxy rejects host \"{client}\""))

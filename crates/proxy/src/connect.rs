@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use howdah_os::lookup::Lookup;
+use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
@@ -29,7 +29,7 @@ impl Connector {
     /// Forgets all other servers, and begins the lookups that are due.
     pub fn set_servers(&self, servers: &[&str]) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let mut lookups = self.lookups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lookups = self.lookups.lock();
         lookups.retain(|server, _| servers.contains(&server.as_str()));
         for server in servers.iter().filter(|server| server.parse::<SocketAddr>().is_err()) {
             let (lookup, last) =
@@ -44,8 +44,7 @@ impl Connector {
 
     /// Connects to the server at HOST:PORT.
     pub async fn connect(&self, server: &str) -> io::Result<TcpStream> {
-        let known =
-            self.lookups.lock().unwrap_or_else(PoisonError::into_inner).get(server).cloned();
+        let known = self.lookups.lock().get(server).cloned();
         let lookup = known.map_or_else(|| Lookup::new(server), |(lookup, _)| lookup);
         let addresses = lookup.addresses_promptly(CONNECT_TIMEOUT).await?;
         let stream = connect_to(&addresses).await?;

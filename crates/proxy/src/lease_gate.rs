@@ -10,11 +10,12 @@
 //! acknowledged writes are safe even then, because of the promises (rule S7).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use howdah_core::{BootInstant, Epoch};
 use howdah_os::clock::boot_now;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -130,8 +131,8 @@ impl LeaseGate {
         self.lock().alive
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Sessions> {
+        self.sessions.lock()
     }
 }
 

@@ -36,7 +36,7 @@ mod threads;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use admission::Admission;
@@ -47,6 +47,7 @@ pub use howdah_core::options::proxy::{Limits, Network, Options, PortKind};
 use howdah_core::{Epoch, MemberName};
 use lease_gate::LeaseGate;
 use listener::{Listener, RoutingState};
+use parking_lot::Mutex;
 use route::{ReadExclusion, Routes, Topology, Write, routes};
 use silent_standbys::SilentStandbys;
 use threads::Threads;
@@ -311,7 +312,7 @@ impl Proxy {
         }
     }
 
-    fn closed_gates(&self) -> std::sync::MutexGuard<'_, Vec<Arc<LeaseGate>>> {
-        self.closed_gates.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn closed_gates(&self) -> parking_lot::MutexGuard<'_, Vec<Arc<LeaseGate>>> {
+        self.closed_gates.lock()
     }
 }

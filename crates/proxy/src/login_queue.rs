@@ -4,9 +4,10 @@
 //! logins can wait in the server's listen queue, each for longer than the proxy waits for an answer. The server then starts
 //! processes only for connections that were abandoned.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
@@ -39,7 +40,7 @@ impl LoginQueue {
     }
 
     pub fn note_answer(&self) {
-        *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        *self.answered_at.lock() = Instant::now();
     }
 
     /// Returns when the server has answered no client for `limit`, counted from this call at the earliest.
@@ -47,7 +48,7 @@ impl LoginQueue {
         let mut since = Instant::now();
         loop {
             sleep_until(since + limit).await;
-            let answered_at = *self.answered_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let answered_at = *self.answered_at.lock();
             if answered_at <= since {
                 return;
             }

@@ -4,10 +4,11 @@
 //! because PostgreSQL can run without the agent. The proxy therefore also tries to connect to it.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_core::MemberName;
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use crate::connect;
@@ -28,7 +29,7 @@ impl SilentStandbys {
         gates: &BTreeMap<MemberName, Arc<LeaseGate>>,
         threads: &Threads,
     ) {
-        let mut tasks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tasks = self.0.lock();
         let mut before = std::mem::take(&mut *tasks);
         for backend in members.iter().filter(|backend| !backend.serves) {
             let Some(gate) = gates.get(&backend.name).filter(|gate| gate.sessions() > 0) else {

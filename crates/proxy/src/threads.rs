@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use howdah_os::lookup::canonical;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{oneshot, watch};
@@ -134,12 +135,12 @@ impl Thread {
     }
 
     fn stop(&self) {
-        let end = self.end.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let end = self.end.lock().take();
         if let Some(end) = end {
             // An error means that the thread has already ended.
             let _ = end.send(());
         }
-        let thread = self.thread.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         if let Some(thread) = thread
             && thread.join().is_err()
         {

@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The address under which a client is counted. All IPv6 addresses with the same /64 prefix count
 /// as one, because a single client usually controls the whole prefix.
@@ -31,7 +33,7 @@ impl ConnectionLimiter {
     /// Returns `None` if a limit is reached.
     pub(crate) fn acquire(limiter: &Arc<Self>, from: IpAddr) -> Option<Permit> {
         let from = network(from);
-        let mut open = limiter.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = limiter.open.lock();
         let total: usize = open.values().sum();
         let own = open.get(&from).copied().unwrap_or_default();
         if total >= limiter.max_total || own >= limiter.max_per_address {
@@ -44,7 +46,7 @@ impl ConnectionLimiter {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.open.lock();
         if let Some(own) = open.get_mut(&self.1) {
             *own -= 1;
             if *own == 0 {
@@ -84,6 +86,6 @@ mod tests {
         drop(held);
         assert!(ConnectionLimiter::acquire(&limiter, a).is_some());
         drop(other);
-        assert!(limiter.open.lock().unwrap().is_empty(), "an address remains");
+        assert!(limiter.open.lock().is_empty(), "an address remains");
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use howdah_os::lookup::canonical;
 use howdah_pki::tls_store::{CertificateValidity, verified_identity};
 use howdah_pki::{Role, TlsStore};
 use nix::unistd::{Uid, User};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::mpsc;
@@ -182,7 +183,7 @@ impl Acceptor {
     }
 
     fn member_addresses(&self) -> MutexGuard<'_, BTreeSet<IpAddr>> {
-        self.member_addresses.lock().unwrap_or_else(PoisonError::into_inner)
+        self.member_addresses.lock()
     }
 
     fn handshake_limiter(&self, from: IpAddr) -> &Arc<ConnectionLimiter> {

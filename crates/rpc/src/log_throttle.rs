@@ -1,7 +1,8 @@
 //! Limits the log messages about rejected clients, so that a flood of connections does not flood the log.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -13,7 +14,7 @@ impl LogThrottle {
     /// Logs a warning, and how many warnings were suppressed before it. If the last one was logged less than 10 s ago,
     /// the warning is suppressed.
     pub fn warn(&self, text: &str) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         if last.0.is_some_and(|at| at.elapsed() < MIN_INTERVAL) {
             last.1 += 1;
             return;

@@ -4,6 +4,7 @@ use howdah_core::WallTime;
 use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw};
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{BackupCommand, Done, Run, StoreTask, Target};
+use howdah_core::ids::millis;
 use howdah_core::status::ClusterView;
 use howdah_core::text::Diagnostic;
 use howdah_node::clock;
@@ -265,7 +266,7 @@ impl Worker {
                 .last_commit
                 .map_or_else(|| clock::rfc3339(plan.backup.ended_at), |time| time.to_string()),
             bytes: plan.backup.bytes + forecast.wal_bytes,
-            recovery_ms: u64::try_from(drilled.recovery.as_millis()).unwrap_or(u64::MAX),
+            recovery_ms: millis(drilled.recovery),
         })
     }
 }

@@ -10,6 +10,7 @@ use howdah_backup::private::{self, PrivateRestore, Sources};
 use howdah_backup::progress::Meter;
 use howdah_config::Config;
 use howdah_core::cluster::backup::Target;
+use howdah_core::ids::millis;
 use howdah_core::{Lsn, Position, Timeline};
 use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{BackupsRequest, BackupsResponse, RestoreRequest};
@@ -136,17 +137,17 @@ async fn restore(
         last_commit: forecast.last_commit.map(|at| at.to_string()),
         space_bytes: forecast.space_bytes,
         free_bytes: howdah_os::volume::free_bytes([root]),
-        estimated_ms: u64::try_from(forecast.duration.as_millis()).unwrap_or(u64::MAX),
+        estimated_ms: millis(forecast.duration),
         connect: None,
         stop: None,
     };
     if args.dry_run {
         return Ok(view);
     }
-    let shown = std::sync::Mutex::new(ProgressLines::default());
+    let shown = parking_lot::Mutex::new(ProgressLines::default());
     let meter = Meter::new(|progress| {
-        if let (Format::Table, Ok(mut shown)) = (global.output, shown.lock()) {
-            shown.add(progress.to_string());
+        if global.output == Format::Table {
+            shown.lock().add(progress.to_string());
         }
     });
     let started = Box::pin(restore.start(root, &meter));

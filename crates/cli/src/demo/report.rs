@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use howdah_core::ids::millis;
 use serde::Serialize;
 
 use crate::output::{bytes, table};
@@ -93,7 +94,7 @@ impl StepReport {
 impl Report {
     pub(crate) fn new(ttl: Duration, steps: Vec<StepReport>) -> Report {
         let passed = steps.iter().all(|step| step.broken.is_empty());
-        Report { ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX), passed, steps }
+        Report { ttl_ms: millis(ttl), passed, steps }
     }
 
     pub(crate) fn passed(&self) -> bool {

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use howdah_core::ids::millis;
 use howdah_core::report::ClusterReport;
 use howdah_core::{Settings, Timings};
 use howdah_rpc::control::{ExplainRequest, SwitchoverRequest};
@@ -276,10 +277,6 @@ impl Tour<'_> {
         }
         Ok(())
     }
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The number of bytes of WAL between the first and the last lost row.

@@ -2,10 +2,11 @@
 //! the outage and to find lost rows.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use howdah_core::Lsn;
+use parking_lot::Mutex;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::{Client, NoTls};
@@ -167,8 +168,8 @@ impl Writer {
         Ok(lost)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Ack>> {
-        self.acks.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Vec<Ack>> {
+        self.acks.lock()
     }
 }
 
@@ -191,7 +192,7 @@ async fn write(connector: Connector, acks: Arc<Mutex<Vec<Ack>>>) {
                 let Ok(Ok(row)) = answer else { break };
                 let lsn = row.get::<_, &str>(0).parse().unwrap_or_default();
                 let ack = Ack { id, at: Instant::now(), lsn };
-                acks.lock().unwrap_or_else(PoisonError::into_inner).push(ack);
+                acks.lock().push(ack);
                 tokio::time::sleep(WRITE_INTERVAL).await;
             }
         }

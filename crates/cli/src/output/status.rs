@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use howdah_core::MemberName;
+use howdah_core::ids::millis;
 use howdah_core::report::{ClusterReport, ScheduledOperation, Summary};
 use howdah_core::status::{MemberReport, ScheduledKind};
 use serde::Serialize;
@@ -153,7 +154,7 @@ impl From<&MemberReport> for MemberView {
             raft_role: member.raft_role.to_string(),
             node_id: member.node_id.to_string(),
             open_for_clients: member.admits_clients,
-            age_ms: u64::try_from(member.age.as_millis()).unwrap_or(u64::MAX),
+            age_ms: millis(member.age),
             progress_percent: member.progress.map(|progress| progress.percent),
             progress_bytes: member.progress.map(|progress| progress.bytes),
             server_version: member.server_version,

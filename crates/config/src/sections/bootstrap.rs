@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use howdah_core::cluster::sync::Mode;
+use howdah_core::ids::millis;
 use howdah_core::{Profile, Settings, Timings};
 use howdah_pgdata::create::initdb::FirstContents;
 
@@ -219,8 +220,4 @@ fn warn_about_weak_commits(
         let what = "is raised to `on` with synchronous_mode, because a failover could lose commits";
         postgresql.section("parameters").warn(NAME, what, "write on or remote_apply");
     }
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }

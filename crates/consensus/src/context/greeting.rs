@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::context::{Fatal, NodeContext, lock};
+use crate::context::{Fatal, NodeContext};
 use crate::store::{Identity, Referral, Start, Successor};
 
 /// Nodes that are apart greet each other every few seconds. After this time, a greeting no longer counts.
@@ -122,7 +122,7 @@ impl NodeContext {
             members: if group.is_some() { state.addresses() } else { remembered() },
             group,
             last_renewal: state.last_renewal,
-            rejects: match lock(&self.heard).apart() {
+            rejects: match self.heard.lock().apart() {
                 Some(Apart::Rejects { group, must_stop: true, .. }) => Some(group),
                 _ => None,
             },
@@ -144,9 +144,9 @@ impl NodeContext {
                 self.end_after(|| crate::adoption::request_adoption(&self.options, at))
             }
             Some(Reaction::Stop(rival)) => self.stop(rival).await,
-            Some(Reaction::Report(rival)) => lock(&self.heard).note(Apart::Running(rival)),
+            Some(Reaction::Report(rival)) => self.heard.lock().note(Apart::Running(rival)),
             Some(Reaction::Reject { group, must_stop }) => {
-                lock(&self.heard).note(Apart::Rejects {
+                self.heard.lock().note(Apart::Rejects {
                     group,
                     must_stop,
                     address: address.to_owned(),

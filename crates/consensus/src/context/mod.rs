@@ -6,8 +6,8 @@ pub mod greeting;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use greeting::Heard;
@@ -17,6 +17,7 @@ use howdah_core::cluster::recovery::LastEntry;
 use howdah_rpc::channel::{BadAddress, between_members};
 use howdah_rpc::raft::raft_client::RaftClient;
 use howdah_rpc::raft::{Envelope, HelloRequest, HelloResponse};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
@@ -54,10 +55,6 @@ pub enum Fatal {
     /// See `Options::founding_refusal`.
     #[error("cannot found a new cluster: {0}")]
     MayNotFound(String),
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// See [`NodeContext::fail`].
@@ -134,17 +131,17 @@ impl NodeContext {
     }
 
     pub fn identity(&self) -> Identity {
-        lock(&self.identity).clone()
+        self.identity.lock().clone()
     }
 
     /// Id of the group to which this node belongs, or which it wants to found; 0 if there is none.
     pub fn cluster_id(&self) -> u64 {
-        lock(&self.identity).cluster_id
+        self.identity.lock().cluster_id
     }
 
     pub async fn save_identity(&self, identity: Identity) -> io::Result<()> {
         self.store.save_identity(&identity).await?;
-        *lock(&self.identity) = identity;
+        *self.identity.lock() = identity;
         Ok(())
     }
 
@@ -167,7 +164,7 @@ impl NodeContext {
 
     /// Whether this node belongs to a side that has stopped. It then neither sends nor accepts Raft's messages.
     pub fn is_stopped(&self) -> bool {
-        lock(&self.identity).rival.is_some()
+        self.identity.lock().rival.is_some()
     }
 
     pub fn client(&self, address: &str) -> Result<RaftClient<Channel>, BadAddress> {
@@ -178,7 +175,7 @@ impl NodeContext {
 
     /// The channel to `address`, which all messages to it share.
     pub fn channel(&self, address: &str) -> Result<Channel, BadAddress> {
-        let mut channels = lock(&self.channels);
+        let mut channels = self.channels.lock();
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
@@ -191,7 +188,7 @@ impl NodeContext {
     /// Sets the address of a node. [`crate::network::Link`] reads it from here for each call, because openraft keeps
     /// the old link when a node moves to another address.
     pub fn set_address(&self, node: u64, address: &str) {
-        let mut addresses = lock(&self.addresses);
+        let mut addresses = self.addresses.lock();
         if addresses.get(&node).is_none_or(|known| known != address) {
             addresses.insert(node, address.to_owned());
         }
@@ -199,13 +196,13 @@ impl NodeContext {
 
     /// A client for the current address of a node.
     pub fn client_for_node(&self, node: u64) -> Result<RaftClient<Channel>, BadAddress> {
-        let address = lock(&self.addresses).get(&node).cloned().unwrap_or_default();
+        let address = self.addresses.lock().get(&node).cloned().unwrap_or_default();
         self.client(&self.current_address(node, address))
     }
 
     /// Where a node can be reached whose address in the membership is `recorded`.
     pub fn current_address(&self, node: u64, recorded: String) -> String {
-        let moved = lock(&self.moved).get(&node).filter(|(from, _)| *from == recorded).cloned();
+        let moved = self.moved.lock().get(&node).filter(|(from, _)| *from == recorded).cloned();
         moved.map_or(recorded, |(_, to)| to)
     }
 
@@ -216,16 +213,16 @@ impl NodeContext {
         let answers =
             futures::future::join_all(partners.iter().map(|address| self.hello(address))).await;
         let group = self.cluster_id();
-        let recorded = lock(&self.addresses).clone();
+        let recorded = self.addresses.lock().clone();
         let found = partners.iter().zip(answers).filter_map(|(address, answer)| {
             let node = answer.filter(|answer| answer.cluster_id == group)?.node_id;
             Some((node, (recorded.get(&node)?.clone(), address.clone())))
         });
-        *lock(&self.moved) = found.collect();
+        *self.moved.lock() = found.collect();
     }
 
     pub fn ack_history(&self) -> MutexGuard<'_, AckHistory> {
-        lock(&self.ack_history)
+        self.ack_history.lock()
     }
 
     pub fn envelope(&self, target: u64, payload: Vec<u8>) -> Envelope {

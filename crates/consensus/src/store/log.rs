@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::checksum::{RecordError, decode_record, encode_record};
@@ -47,11 +48,11 @@ pub(super) struct Shared {
 impl Shared {
     pub fn facts(&self) -> MutexGuard<'_, Facts> {
         // Fields are only assigned under the lock, so the facts are consistent even after a panic.
-        self.facts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.facts.lock()
     }
 
     pub fn tail(&self) -> MutexGuard<'_, BTreeMap<u64, Record>> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tail.lock()
     }
 
     pub fn check_usable(&self) -> io::Result<()> {

@@ -6,12 +6,13 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
 use howdah_core::{ClusterState, FEATURE_LEVEL};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, Snapshot as RaftSnapshot};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::snapshot;
@@ -47,10 +48,6 @@ pub struct StateMachine {
     dir: PathBuf,
     inner: Arc<Mutex<Inner>>,
     applied: watch::Sender<Applied>,
-}
-
-fn lock(inner: &Mutex<Inner>) -> MutexGuard<'_, Inner> {
-    inner.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Why the state in a snapshot cannot be used.
@@ -98,7 +95,7 @@ impl StateMachine {
         let inner = Inner { last_applied, membership, state: Arc::new(state), snapshot };
         let (applied, _) = watch::channel(Applied::default());
         let this = Self { dir, inner: Arc::new(Mutex::new(inner)), applied };
-        this.publish(&lock(&this.inner));
+        this.publish(&this.inner.lock());
         Ok(this)
     }
 
@@ -140,7 +137,7 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         Ok((inner.last_applied, inner.membership.clone()))
     }
 
@@ -152,7 +149,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let mut result = Ok(());
         while let Some(item) = entries.next().await {
             let applied = item.and_then(|(entry, responder)| {
-                let reply = Self::apply_one(&mut lock(&self.inner), entry)?;
+                let reply = Self::apply_one(&mut self.inner.lock(), entry)?;
                 Ok((reply, responder))
             });
             match applied {
@@ -164,7 +161,7 @@ impl RaftStateMachine<Types> for StateMachine {
             }
         }
         // The state is published first, so that a proposer on this node sees the effect when the reply arrives.
-        self.publish(&lock(&self.inner));
+        self.publish(&self.inner.lock());
         for (responder, reply) in replies {
             responder.send(reply);
         }
@@ -172,7 +169,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let inner = lock(&self.inner);
+        let inner = self.inner.lock();
         SnapshotBuilder {
             dir: self.dir.clone(),
             meta: SnapshotMeta {
@@ -188,7 +185,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let decoded = decode(&state).map_err(io::Error::other)?;
         let snapshot = RaftSnapshot { meta: meta.clone(), snapshot: state };
         write(self.dir.clone(), snapshot.clone()).await?;
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         inner.last_applied = meta.last_log_id;
         inner.membership = meta.last_membership.clone();
         inner.state = Arc::new(decoded);
@@ -198,7 +195,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        Ok(lock(&self.inner).snapshot.clone())
+        Ok(self.inner.lock().snapshot.clone())
     }
 }
 
@@ -223,7 +220,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         let state = serde_json::to_vec(self.state.as_ref()).map_err(io::Error::other)?;
         let snapshot = RaftSnapshot { meta: self.meta.clone(), snapshot: state };
         write(self.dir.clone(), snapshot.clone()).await?;
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         // A newer snapshot from the Raft leader may have been installed in the meantime.
         if inner
             .snapshot

@@ -10,11 +10,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use howdah_core::cluster::plans::succession::Rival;
 use howdah_core::options::raft::{ADOPT, SOCKET};
 use howdah_os::files::sync_dir;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

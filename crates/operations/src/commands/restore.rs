@@ -10,6 +10,7 @@ use howdah_core::cluster::backup::{BackupCommand, BackupConflict, StoreTask, Tar
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::cluster::standby_cluster::StandbyRefusal;
+use howdah_core::ids::millis;
 use howdah_core::text::Diagnostic;
 use howdah_node::{NodeHandle, clock};
 use howdah_rpc::access::Caller;
@@ -111,7 +112,7 @@ fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {
         space_bytes: forecast.space_bytes,
         backup_flaw: plan.backup.flaw.map(|flaw| flaw.to_string()).unwrap_or_default(),
         free_bytes: preview.runner_facts.free_bytes,
-        estimated_ms: u64::try_from(forecast.duration.as_millis()).unwrap_or(u64::MAX),
+        estimated_ms: millis(forecast.duration),
         keeps_present_data: !preview.runner_facts.has_previous_data,
         present_data_is_archived: preview.is_archived,
     }

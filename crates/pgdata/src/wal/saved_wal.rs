@@ -204,9 +204,7 @@ pub fn prune(data_dir: &Path) -> Result<(), FileError> {
 
 /// The size of all saved WAL in bytes.
 pub fn total_size(data_dir: &Path) -> u64 {
-    let entries = |dir: PathBuf| crate::data::layout::entries(&dir).unwrap_or_default();
-    let files = entries(SideFile::LostWal.path(data_dir)).into_iter().flat_map(entries);
-    files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
+    howdah_os::files::bytes_below(&SideFile::LostWal.path(data_dir))
 }
 
 /// Directories and manifests of all saved WAL of this data directory, oldest fork point first.

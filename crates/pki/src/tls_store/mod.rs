@@ -7,9 +7,10 @@
 pub mod check;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+use parking_lot::RwLock;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -167,7 +168,7 @@ impl TlsStore {
     }
 
     pub fn current(&self) -> Arc<Loaded> {
-        self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.loaded.read().clone()
     }
 
     /// Reads the files again, and returns whether they have changed.
@@ -212,7 +213,7 @@ impl TlsStore {
             check::chain(&self.paths, &fresh)?;
         }
         accept(&fresh).map_err(|why| content(&self.paths.ca, &why))?;
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(fresh);
+        *self.loaded.write() = Arc::new(fresh);
         Ok(true)
     }
 
@@ -223,7 +224,7 @@ impl TlsStore {
     pub fn use_certificate(&self, certificate: String) -> Result<(), TlsStoreError> {
         let [ca, _, key] = self.current().texts.0.clone();
         let fresh = parse(&self.paths, Texts([ca, certificate, key]))?;
-        *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(fresh);
+        *self.loaded.write() = Arc::new(fresh);
         Ok(())
     }
 

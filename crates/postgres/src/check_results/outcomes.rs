@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use howdah_core::Problem;
 use howdah_core::text::{Diagnostic, clip};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// A check can fail for a moment, for example because of a lock or a change of the role.
@@ -30,7 +30,7 @@ impl Outcomes {
         subject: &'static str,
         result: Result<T, impl Display>,
     ) -> Option<T> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         let earlier = all.remove(subject);
         let failed = |why: &dyn Display| {
             tracing::debug!(%why, "cannot check {subject}");
@@ -48,7 +48,7 @@ impl Outcomes {
 
     /// The check that has been failing for the longest time. Failures count only while the server `is_running`.
     pub fn problem(&self, is_running: bool) -> Option<Problem> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if !is_running {
             all.clear();
         }

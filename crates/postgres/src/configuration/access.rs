@@ -15,7 +15,6 @@ use howdah_pki::tls_store::Loaded;
 
 use super::Configuration;
 use crate::error::RequestError;
-use crate::lock::lock;
 
 /// The name of a list, its source, and its lines.
 type AccessRules = (&'static str, SettingSource, Vec<String>);
@@ -24,7 +23,7 @@ impl Configuration {
     /// The configured parameters, as far as PostgreSQL starts with them.
     pub(super) fn parameters(&self) -> BTreeMap<String, String> {
         let configured = self.configured_parameters();
-        lock(&self.fallback).applied_to(configured)
+        self.fallback.lock().applied_to(configured)
     }
 
     /// The parameters of the cluster, overridden by those of this member.
@@ -83,7 +82,7 @@ impl Configuration {
             parameters,
             hba: self.configured_hba(),
             ident: config.postgresql.pg_ident.clone(),
-            addresses: lock(&self.addresses).clone(),
+            addresses: self.addresses.lock().clone(),
             wal_volume_mb: wal_volume.map(|space| space.total_bytes >> 20).filter(|mb| *mb > 0),
             roles: RoleNames {
                 superuser: config.postgresql.authentication.superuser.username.clone(),
@@ -172,7 +171,7 @@ impl Configuration {
             .filter(|(name, _)| !own.postgresql.parameters.contains_key(*name));
         let replaces = |(name, value): (&String, &String)| replaces_tls(name, value);
         // Each status needs the result, so the parameters are usually not copied.
-        let is_as_configured = lock(&self.fallback).is_unused();
+        let is_as_configured = self.fallback.lock().is_unused();
         let is_replaced = match is_as_configured {
             true => common.chain(&own.postgresql.parameters).any(replaces),
             false => self.parameters().iter().any(replaces),
@@ -182,7 +181,7 @@ impl Configuration {
 
     pub(crate) fn server_tls(&self) -> Option<Paths> {
         let paths = self.context.config.tls.as_ref().filter(|_| self.uses_member_certificate())?;
-        let kept = lock(&self.kept_certificates).clone();
+        let kept = self.kept_certificates.lock().clone();
         Some(kept.unwrap_or_else(|| {
             howdah_pgdata::data::modes::with_private_key(
                 paths,
@@ -211,7 +210,7 @@ impl Configuration {
             .join("last-valid");
         let is_needed = last_valid.is_some();
         // An earlier agent may have left a copy.
-        if is_needed == lock(&self.kept_certificates).is_some() && (is_needed || !dir.exists()) {
+        if is_needed == self.kept_certificates.lock().is_some() && (is_needed || !dir.exists()) {
             return Ok(());
         }
         let target = dir.clone();
@@ -219,13 +218,13 @@ impl Configuration {
             last_valid.map(|loaded| loaded.save(&target)).transpose()
         });
         let paths = saved.await?.map_err(|why| RequestError::Failed(why.to_string()))?;
-        let before = std::mem::replace(&mut *lock(&self.kept_certificates), paths);
+        let before = std::mem::replace(&mut *self.kept_certificates.lock(), paths);
         match self.rewrite_files().await {
             Ok(()) | Err(RequestError::NotRunning) if is_needed => Ok(()),
             Ok(()) | Err(RequestError::NotRunning) => Ok(howdah_pgdata::files::remove_tree(&dir)?),
             Err(why) => {
                 // The next call tries again.
-                *lock(&self.kept_certificates) = before;
+                *self.kept_certificates.lock() = before;
                 Err(why)
             }
         }

@@ -10,7 +10,6 @@ use howdah_pgdata::session::{Probe, WalReceiver};
 
 use super::Configuration;
 use crate::error::RequestError;
-use crate::lock::lock;
 
 /// If the replay makes no progress for this time, the archive lacks the WAL, too.
 const IDLE_LIMIT: Duration = Duration::from_secs(30);
@@ -41,7 +40,7 @@ impl Configuration {
     }
 
     pub(super) fn restore_command_in_use(&self) -> Option<String> {
-        let uses_archive = lock(&self.catch_up).uses_archive;
+        let uses_archive = self.catch_up.lock().uses_archive;
         self.restore_command().filter(|_| uses_archive)
     }
 
@@ -50,7 +49,7 @@ impl Configuration {
         // The first decision after `Follow` can be based on a probe from before it.
         let is_isolated =
             probe.in_recovery && probe.upstream.is_empty() && !self.uses_only_archive();
-        let waits = &mut lock(&self.catch_up).waits;
+        let waits = &mut self.catch_up.lock().waits;
         let position = (probe.started, probe.replay_lsn);
         *waits = waits.filter(|(known, _)| *known == position && lacks_stream(probe));
         let mut is_recent =
@@ -67,7 +66,7 @@ impl Configuration {
             .and_then(|record| self.context.cluster.oldest_wal(&record.holder));
         let is_behind = lacks_stream(probe) && oldest > probe.replay_lsn;
         let wanted = is_behind && self.restore_command().is_some();
-        if std::mem::replace(&mut lock(&self.catch_up).uses_archive, wanted) == wanted {
+        if std::mem::replace(&mut self.catch_up.lock().uses_archive, wanted) == wanted {
             return Ok(());
         }
         if wanted {
@@ -75,6 +74,6 @@ impl Configuration {
                 "the leader no longer has the WAL that this standby needs; using restore_command"
             );
         }
-        self.rewrite_files().await.inspect_err(|_| lock(&self.catch_up).uses_archive = !wanted)
+        self.rewrite_files().await.inspect_err(|_| self.catch_up.lock().uses_archive = !wanted)
     }
 }

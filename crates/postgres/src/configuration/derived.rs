@@ -12,7 +12,6 @@ use howdah_pgdata::versions;
 
 use super::Configuration;
 use crate::error::RequestError;
-use crate::lock::lock;
 
 /// What was derived when the files were written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -116,7 +115,7 @@ impl Configuration {
         let derived = self.derived(&self.last_written().0.synchronous_standby_names);
         // A new agent does not know the source of a standby until it has written the files for it.
 
-        let is_outdated = match &*lock(&self.last_derived) {
+        let is_outdated = match &*self.last_derived.lock() {
             Some(written) => *written != derived,
             None => is_primary && derived != Derived::default(),
         };

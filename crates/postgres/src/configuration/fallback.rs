@@ -15,7 +15,6 @@ use howdah_pgdata::files;
 use howdah_pgdata::server::server_log::Cause;
 
 use super::Configuration;
-use crate::lock::lock;
 
 /// A start that fails with one of these messages says nothing about the parameters.
 const OTHER_CAUSES: [&str; 7] = [
@@ -111,7 +110,7 @@ impl Configuration {
 
     async fn refused_changes(&self, old: Values, new: Values) -> Vec<RefusedChange> {
         let context = self.context.clone();
-        let kept = lock(&self.kept_certificates).clone();
+        let kept = self.kept_certificates.lock().clone();
         let trial = move || {
             let judge = Judge { bin_dir: &context.install().bin_dir, user: &context.os_user };
             let tls = kept.as_ref().or(context.config.tls.as_ref());
@@ -123,7 +122,7 @@ impl Configuration {
 
     fn report_fallback(&self) {
         let configured = self.configured_parameters();
-        let fallback = &mut *lock(&self.fallback);
+        let fallback = &mut *self.fallback.lock();
         fallback
             .replacements
             .retain(|name, replacement| configured.get(name) == replacement.refused.as_ref());
@@ -135,31 +134,31 @@ impl Configuration {
         let configured = self.configured_parameters();
         let mut wanted = self.parameters();
         let is_new =
-            lock(&self.fallback).tried.replace(configured.clone()).as_ref() != Some(&configured);
+            self.fallback.lock().tried.replace(configured.clone()).as_ref() != Some(&configured);
         if let Some(mut worked) = is_new.then(|| self.worked()).flatten() {
             for all in [&mut worked, &mut wanted] {
                 all.retain(|name, _| !left_out.contains(name));
             }
             let refused = self.refused_changes(worked.clone(), wanted).await;
-            lock(&self.fallback).replace(refused, [&worked, &configured]);
+            self.fallback.lock().replace(refused, [&worked, &configured]);
         }
         self.report_fallback();
     }
 
     /// Called when an operator may have removed the cause of a refusal.
     pub fn try_parameters_again(&self) {
-        let fallback = &mut *lock(&self.fallback);
+        let fallback = &mut *self.fallback.lock();
         (fallback.replacements, fallback.tried) = (BTreeMap::new(), None);
     }
 
     pub(crate) fn start_begins(&self) {
         let mut parameters = self.parameters();
-        lock(&self.refused).leave_out_of(&mut parameters);
-        lock(&self.fallback).starting = Some(parameters);
+        self.refused.lock().leave_out_of(&mut parameters);
+        self.fallback.lock().starting = Some(parameters);
     }
 
     pub(crate) fn start_has_succeeded(&self) {
-        let Some(parameters) = lock(&self.fallback).starting.take() else { return };
+        let Some(parameters) = self.fallback.lock().starting.take() else { return };
         let path = SideFile::Parameters.path(&self.context.config.postgresql.data_dir);
         let text = serde_json::to_vec(&parameters).unwrap_or_default();
         if let Err(why) = files::write_if_changed(&path, &text, 0o600) {
@@ -169,7 +168,7 @@ impl Configuration {
 
     /// Chooses the parameters for the next start.
     pub(crate) async fn start_has_failed(&self, cause: &Cause) {
-        let Some(failed) = lock(&self.fallback).starting.take() else { return };
+        let Some(failed) = self.fallback.lock().starting.take() else { return };
         if cause.is_in_data || OTHER_CAUSES.iter().any(|other| cause.text.contains(other)) {
             return;
         }
@@ -185,7 +184,7 @@ impl Configuration {
             self.try_parameters_again();
         } else {
             let configured = self.configured_parameters();
-            lock(&self.fallback).replace(refused, [&worked, &configured]);
+            self.fallback.lock().replace(refused, [&worked, &configured]);
         }
         self.report_fallback();
     }

@@ -13,8 +13,8 @@ pub mod refusals;
 mod source_stream;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use howdah_core::cluster::sync::CommitQuorum;
 use howdah_pgdata::conf::hba::HbaMode;
@@ -23,10 +23,10 @@ use howdah_pgdata::conf::{adopted_conf, adopted_hba, adopted_values, prepare};
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::session::{Session, SessionError};
 use howdah_pgdata::slots::slot_name;
+use parking_lot::Mutex;
 
 use crate::context::Context;
 use crate::error::RequestError;
-use crate::lock::lock;
 use crate::proofs::Proofs;
 use crate::server::Server;
 use crate::sessions::Sessions;
@@ -94,17 +94,17 @@ impl Configuration {
 
     /// Called with the mode of the HBA file that an earlier agent has written.
     pub(super) fn adopt_hba_mode(&self, mode: HbaMode) {
-        lock(&self.last_written).1 = mode;
+        self.last_written.lock().1 = mode;
     }
 
     /// Called when a server has started.
     pub(super) fn forget_pending_restart(&self) {
-        lock(&self.pending_restart).clear();
+        self.pending_restart.lock().clear();
     }
 
     /// Whether this standby follows its tag `nostream`.
     pub(crate) fn uses_only_archive(&self) -> bool {
-        lock(&self.last_written).0.upstream == Upstream::Archive
+        self.last_written.lock().0.upstream == Upstream::Archive
     }
 
     /// Writes PostgreSQL's configuration files, including the HBA file. The server reads them when it starts or reloads.
@@ -113,7 +113,7 @@ impl Configuration {
         role_settings: Dynamic,
         mode: HbaMode,
     ) -> Result<(), RequestError> {
-        let mut last = lock(&self.last_written);
+        let mut last = self.last_written.lock();
         self.write(&role_settings, mode)?;
         *last = (role_settings, mode);
         Ok(())
@@ -121,14 +121,14 @@ impl Configuration {
 
     /// The settings and the HBA mode that were written last.
     pub(crate) fn last_written(&self) -> (Dynamic, HbaMode) {
-        lock(&self.last_written).clone()
+        self.last_written.lock().clone()
     }
 
     /// Writes the files of the running server again, and reloads them.
     pub(crate) async fn rewrite_files(&self) -> Result<(), RequestError> {
         let postmaster = self.server.postmaster().await?;
         {
-            let last = lock(&self.last_written);
+            let last = self.last_written.lock();
             self.write(&last.0, last.1)?;
         }
         match self.server.signal(postmaster, nix::libc::SIGHUP, None).await {
@@ -167,7 +167,7 @@ impl Configuration {
             settings.ident = adopted_hba::lines(&config.postgresql.data_dir, "pg_ident.conf")?
                 .unwrap_or_default();
         }
-        lock(&self.refused).leave_out(&mut settings);
+        self.refused.lock().leave_out(&mut settings);
         let mut role_settings = role_settings.clone();
         // These can change while a standby follows the same leader.
         match &mut role_settings.upstream {
@@ -193,7 +193,7 @@ impl Configuration {
         for warning in prepared.warnings {
             tracing::warn!("{warning}");
         }
-        *lock(&self.last_derived) = Some(derived);
+        *self.last_derived.lock() = Some(derived);
         if mode != HbaMode::ClientsBlocked {
             self.proofs.set_clients_blocked(0);
         }
@@ -227,7 +227,7 @@ impl Configuration {
 
     /// Lets members connect from these addresses, and to them.
     pub async fn set_addresses(&self, addresses: MemberAddresses) -> Result<(), RequestError> {
-        let before = std::mem::replace(&mut *lock(&self.addresses), addresses.clone());
+        let before = std::mem::replace(&mut *self.addresses.lock(), addresses.clone());
         let uses_sources = !self.uses_member_certificate() || self.client_ca().is_some();
         if before.unresolved == addresses.unresolved
             && (before.sources == addresses.sources || !uses_sources)
@@ -238,7 +238,7 @@ impl Configuration {
             Ok(()) | Err(RequestError::NotRunning) => Ok(()),
             Err(why) => {
                 // The next call tries again.
-                *lock(&self.addresses) = before;
+                *self.addresses.lock() = before;
                 Err(why)
             }
         }
@@ -248,7 +248,7 @@ impl Configuration {
     /// server may never have read the value in the configuration file.
     pub fn adopt_sync_names(&self, shown: &str) {
         if !self.sync_names_known.swap(true, Ordering::Relaxed) {
-            lock(&self.last_written).0.synchronous_standby_names = shown.to_owned();
+            self.last_written.lock().0.synchronous_standby_names = shown.to_owned();
         }
     }
 
@@ -262,7 +262,7 @@ impl Configuration {
 
     /// Parameters that require a restart, as `old->new`.
     pub fn pending_restart(&self) -> BTreeMap<String, String> {
-        lock(&self.pending_restart).clone()
+        self.pending_restart.lock().clone()
     }
 
     /// Reads from the server which parameters require a restart, and stores the result.
@@ -272,7 +272,7 @@ impl Configuration {
     ) -> Result<BTreeMap<String, String>, SessionError> {
         let mut pending = session.pending_restart().await?;
         pending.extend(self.pending_synchronous_commit());
-        lock(&self.pending_restart).clone_from(&pending);
+        self.pending_restart.lock().clone_from(&pending);
         Ok(pending)
     }
 }

@@ -59,7 +59,7 @@ impl Configuration {
     ) -> Result<(), RequestError> {
         let mut settings = self.settings();
         settings.awaited_slots =
-            crate::lock::lock(&self.last_derived).clone().and_then(|derived| derived.awaited_slots);
+            self.last_derived.lock().clone().and_then(|derived| derived.awaited_slots);
         let mut controlled = render_conf(&settings, &Dynamic::isolated())?.forced;
         // On a primary, the control loop restores the commit quorum, because this needs a proof.
         controlled.retain(|name| !is_primary || *name != SYNC_NAMES);

@@ -16,7 +16,6 @@ use howdah_pgdata::{files, versions};
 
 use super::Configuration;
 use crate::error::RequestError;
-use crate::lock::lock;
 
 const CERTIFICATE: [&str; 2] = ["ssl_cert_file", "ssl_key_file"];
 /// Without a parameter that begins with one of these, the server gives the same answers.
@@ -101,7 +100,7 @@ fn refusal_of_line(list: &str, line: &str, cause: &str) -> Refusal {
 impl Configuration {
     /// What is left out now.
     pub fn refusals(&self) -> Option<Refusals> {
-        lock(&self.refused).refusals()
+        self.refused.lock().refusals()
     }
 
     /// The configured parameters and lists whose absence clients would notice; `None` until PostgreSQL has judged them.
@@ -109,7 +108,7 @@ impl Configuration {
         let configured = self.configured_parameters();
         let in_use = self.parameters();
         let replaced = configured.keys().filter(|name| configured.get(*name) != in_use.get(*name));
-        let refused = lock(&self.refused);
+        let refused = self.refused.lock();
         refused.judged.as_ref()?;
         let parameters =
             refused.parameters.iter().map(|one| &one.name).chain(replaced).map(String::as_str);
@@ -128,12 +127,12 @@ impl Configuration {
     /// The member's own `pg_hba` lines that apply.
     pub(crate) fn own_hba(&self) -> Vec<String> {
         let config = self.context.current_config();
-        lock(&self.refused).own_hba(&config.postgresql.pg_hba)
+        self.refused.lock().own_hba(&config.postgresql.pg_hba)
     }
 
     /// Lets PostgreSQL judge everything again, because an operator may have removed a cause.
     pub(crate) fn forget_refusals(&self, previous_hba: Vec<String>) {
-        let mut refused = lock(&self.refused);
+        let mut refused = self.refused.lock();
         (refused.judged, refused.lines) = (None, BTreeMap::new());
         refused.previous_hba = Some(previous_hba);
     }
@@ -144,7 +143,7 @@ impl Configuration {
         let data_dir = self.context.data_dir();
         let configured = self.configured_parameters();
         let mut left_out: Vec<String> =
-            lock(&self.refused).parameters.iter().map(|left_out| left_out.name.clone()).collect();
+            self.refused.lock().parameters.iter().map(|left_out| left_out.name.clone()).collect();
         if !tls::unreadable_files(&configured, &data_dir).is_empty() {
             // The trial would fail because of a file, which has a remedy of its own.
             left_out.extend(configured.into_keys().filter(|name| name.starts_with("ssl")));
@@ -156,7 +155,7 @@ impl Configuration {
         if let Some((cause, (name, value))) = cause.zip(parameters.get_key_value("log_directory")) {
             let name = name.clone();
             let value = value.clone();
-            lock(&self.refused).parameters.push(LeftOut { name, value, rest: None, cause });
+            self.refused.lock().parameters.push(LeftOut { name, value, rest: None, cause });
         }
         self.report_refusals();
         Ok(())
@@ -166,7 +165,7 @@ impl Configuration {
         let mut parameters = howdah_pgdata::conf::adopted_values::kept(&self.context.data_dir());
         parameters.extend(self.configured_parameters());
         let is_known = {
-            let refused = lock(&self.refused);
+            let refused = self.refused.lock();
             refused.judged.as_ref() == Some(&parameters) && refused.parameters.is_empty()
         };
         let sockets = parameters.get("unix_socket_directories").map_or("", String::as_str);
@@ -186,12 +185,12 @@ impl Configuration {
         let client_ca =
             self.client_ca().and_then(|file| howdah_pki::foreign::certificates_in(&file).err());
         unreadable.extend(client_ca.map(|why| (super::client_ca::PARAMETER, why.to_string())));
-        lock(&self.refused).unreadable = unreadable.iter().map(|(name, _)| *name).collect();
+        self.refused.lock().unreadable = unreadable.iter().map(|(name, _)| *name).collect();
         let lacks_certificate = unreadable.iter().any(|(name, _)| CERTIFICATE.contains(name));
         // A running server keeps the certificate that it has loaded.
         let is_stopped =
             lacks_certificate && matches!(self.server.find_postmaster().await, Ok(None));
-        lock(&self.refused).spare_certificate =
+        self.refused.lock().spare_certificate =
             self.context.config.tls.clone().filter(|_| is_stopped);
         others.extend(needs.map(|need| (need.name, need.cause)).chain(unreadable).map(
             |(name, cause)| Refusal {
@@ -199,7 +198,7 @@ impl Configuration {
                 cause: Diagnostic(cause),
             },
         ));
-        lock(&self.refused).others = others;
+        self.refused.lock().others = others;
         let bin_dir = self.context.install().bin_dir.clone();
         let data_dir = self.context.data_dir();
         let user = self.context.os_user.clone();
@@ -220,7 +219,7 @@ impl Configuration {
             (Some(parameters), left_out)
         };
         let judged = howdah_os::spawn_blocking(judge).await?;
-        let refused = &mut *lock(&self.refused);
+        let refused = &mut *self.refused.lock();
         (refused.judged, refused.parameters) = judged;
         Ok(())
     }
@@ -236,7 +235,7 @@ impl Configuration {
             )?;
             lines.extend(of_ident);
             let is_accepted = lines.is_empty();
-            lock(&self.refused).lines.extend(lines);
+            self.refused.lock().lines.extend(lines);
             self.report_refusals();
             if is_accepted {
                 return Ok(());

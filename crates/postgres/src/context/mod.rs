@@ -5,7 +5,7 @@ pub mod programs;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use howdah_config::Config;
 use howdah_core::status::ProblemStore;
@@ -13,10 +13,10 @@ use howdah_core::{ClusterState, MemberName, Timings};
 use howdah_pgdata::install::Install;
 use howdah_pgdata::slots::slot_name;
 use nix::unistd::{User, geteuid};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::error::RequestError;
-use crate::lock::lock;
 use cluster::{Archive, Cluster};
 use programs::Programs;
 
@@ -81,7 +81,7 @@ impl Context {
     }
 
     pub(super) fn set_config(&self, config: Arc<Config>) {
-        *lock(&self.current_config) = config;
+        *self.current_config.lock() = config;
     }
 
     pub fn data_dir(&self) -> PathBuf {
@@ -117,7 +117,7 @@ impl Context {
 
     /// The configuration, with the changes of all reloads.
     pub(crate) fn current_config(&self) -> Arc<Config> {
-        lock(&self.current_config).clone()
+        self.current_config.lock().clone()
     }
 
     /// The parameters of this member, with those for Howdah's own archive.

@@ -5,8 +5,8 @@ pub mod restored;
 pub mod stand_in;
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::member::Identity;
@@ -16,13 +16,13 @@ use howdah_pgdata::data::identity::{self, Loaded};
 use howdah_pgdata::data::{signals, swap};
 use howdah_pgdata::wal::history;
 use howdah_pgdata::wal::walscan::{DiskEnd, WalScan};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::context::Context;
 use crate::details::Progress;
 use crate::error::RequestError;
-use crate::lock::lock;
 
 const USUAL_SEGMENT_BYTES: u64 = 16 << 20;
 
@@ -312,11 +312,11 @@ impl DataDirectory {
 
     /// Start of the oldest WAL that this primary still has.
     pub fn oldest_wal(&self) -> Option<Lsn> {
-        *lock(&self.oldest_wal)
+        *self.oldest_wal.lock()
     }
 
     pub(crate) fn set_oldest_wal(&self, lsn: Option<Lsn>) {
-        *lock(&self.oldest_wal) = lsn;
+        *self.oldest_wal.lock() = lsn;
     }
 
     /// When a file in `pg_wal` was last written.
@@ -331,16 +331,16 @@ impl DataDirectory {
 
     /// Progress of the current copy or rewind.
     pub fn progress(&self) -> Progress {
-        lock(&self.progress).0
+        self.progress.lock().0
     }
 
     /// The time since a copy or a rewind began, or last reported progress.
     pub fn time_without_progress(&self) -> Duration {
-        lock(&self.progress).1.elapsed()
+        self.progress.lock().1.elapsed()
     }
 
     pub fn set_progress(&self, percent: u32, bytes: u64) {
-        *lock(&self.progress) = (Progress { percent, bytes }, Instant::now());
+        *self.progress.lock() = (Progress { percent, bytes }, Instant::now());
     }
 }
 

@@ -19,7 +19,6 @@ use howdah_pgdata::session::{ClientProgress, Session, SessionError};
 use super::excuses::{self, Load};
 use super::watch::LOGIN_INTERVAL;
 use super::{NoStatus, Probes};
-use crate::lock::lock;
 
 /// At this interval, the agent looks for a reason to check. Without one, it checks at `LOGIN_INTERVAL`.
 const TICK: Duration = Duration::from_secs(1);
@@ -102,12 +101,12 @@ enum Failure {
 impl Probes {
     /// Names the server to check; `None` pauses the checks.
     pub fn order_checks(&self, order: Option<CheckOrder>) {
-        *lock(&self.state.check_order) = order;
+        *self.state.check_order.lock() = order;
     }
 
     /// Whether the member has a server that is expected to serve clients, or that is being killed.
     pub(crate) fn has_server_to_check(&self) -> bool {
-        lock(&self.state.check_order).is_some()
+        self.state.check_order.lock().is_some()
     }
 
     /// Runs until the agent ends.
@@ -118,7 +117,7 @@ impl Probes {
             // After a check that has taken longer than a tick, the next one begins at once.
             tokio::time::sleep_until(due.into()).await;
             due = next_tick(TICK);
-            let Some(order) = *lock(&self.state.check_order) else {
+            let Some(order) = *self.state.check_order.lock() else {
                 known = None;
                 self.context.problems.set(Detector::LoginsWait, None);
                 continue;

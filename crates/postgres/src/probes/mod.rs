@@ -8,8 +8,8 @@ pub mod watch_disk;
 pub mod write_evidence;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::cluster::standby_cluster::SourceHost;
@@ -27,6 +27,7 @@ use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::session::{Probe, Replication, Session, SessionError, WalReceiver};
 use howdah_pgdata::sockets;
 use howdah_pgdata::wal::history;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::configuration::Configuration;
@@ -34,7 +35,6 @@ use crate::context::Context;
 use crate::data_directory::DataDirectory;
 use crate::details::ServerDetails;
 use crate::diagnosis::Diagnosis;
-use crate::lock::lock;
 use crate::server::Server;
 use crate::sessions::Sessions;
 use crate::slots::Slots;
@@ -91,12 +91,12 @@ pub(super) struct State {
 impl Probes {
     /// The end of the WAL that the last primary had flushed. Only the first call after a probe returns it.
     pub(super) fn take_flushed(&self) -> Option<Lsn> {
-        lock(&self.state.details).flushed.take()
+        self.state.details.lock().flushed.take()
     }
 
     /// The same, for any number of calls.
     pub(super) fn flushed(&self) -> Option<Lsn> {
-        lock(&self.state.details).flushed
+        self.state.details.lock().flushed
     }
 
     /// Opens a session, probes the server, and returns the session that works. The `kept` one is preferred, because its
@@ -230,12 +230,12 @@ impl Probes {
         probe: &Probe,
     ) -> Result<bool, SessionError> {
         let has_stopped = probe.receive_lsn > probe.replay_lsn
-            && lock(&self.state.details).replayed == probe.replay_lsn;
+            && self.state.details.lock().replayed == probe.replay_lsn;
         let blocker = match has_stopped && !probe.replay_paused && !probe.replay_delayed {
             true => session.replay_blockers().await?.into_iter().next(),
             false => None,
         };
-        let mut since = lock(&self.state.blocked_since);
+        let mut since = self.state.blocked_since.lock();
         let now = boot_now();
         *since = blocker.as_ref().map(|_| since.unwrap_or(now));
         let is_reported = since
@@ -266,12 +266,12 @@ impl Probes {
         if newest <= seen.timeline {
             return;
         }
-        let known = lock(&self.state.timeline_read_at).filter(|(lsn, _)| *lsn == seen.received);
+        let known = self.state.timeline_read_at.lock().filter(|(lsn, _)| *lsn == seen.received);
         let on_disk = match known {
             Some((_, on_disk)) => on_disk,
             None => {
                 let on_disk = self.timeline_on_disk(seen.replayed).await;
-                *lock(&self.state.timeline_read_at) = Some((seen.received, on_disk));
+                *self.state.timeline_read_at.lock() = Some((seen.received, on_disk));
                 on_disk
             }
         };
@@ -302,9 +302,9 @@ impl Probes {
     /// Returns the part of a probe's result that decisions use, and stores the [`ServerDetails`].
     pub fn status_from(&self, probe: &Probe) -> ServerStatus {
         self.configuration.has_logical_wal.store(probe.has_logical_wal, Ordering::Relaxed);
-        lock(&self.state.wal_clock).observe(boot_now(), received(probe));
+        self.state.wal_clock.lock().observe(boot_now(), received(probe));
         let follows = !probe.upstream.is_empty() || self.configuration.uses_only_archive();
-        *lock(&self.state.details) = ServerDetails {
+        *self.state.details.lock() = ServerDetails {
             server_version: probe.server_version,
             started_ms: probe.started.0,
             replay_lag_ms: replay_lag_ms(probe),
@@ -368,7 +368,7 @@ impl Probes {
     }
 
     pub fn with_wal_clock<T>(&self, read: impl FnOnce(&WalClock) -> T) -> T {
-        read(&lock(&self.state.wal_clock))
+        read(&self.state.wal_clock.lock())
     }
 
     /// For how long this server has had WAL after this position.
@@ -378,7 +378,7 @@ impl Probes {
 
     /// The part of the server's last status that decisions do not use.
     pub fn details(&self) -> ServerDetails {
-        lock(&self.state.details).clone()
+        self.state.details.lock().clone()
     }
 
     /// Whether the WAL that the primary has flushed by now reaches its commit quorum within the limit. Without a quorum,

@@ -1,7 +1,6 @@
 //! Finds out when a standby last received WAL, and since when a primary has not completed commits. These times are the
 //! beginnings of outages (`howdah_core::status::OutageWatch`). No decision of the cluster uses them.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use howdah_core::cluster::history::journal::OutageCause;
@@ -10,8 +9,7 @@ use howdah_core::status::LocalEvidence;
 use howdah_core::{BootInstant, Lsn, MemberName, WallTime};
 use howdah_os::clock::boot_now;
 use howdah_pgdata::session::{Probe, Session};
-
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// Commits that wait for a connected standby are slow rather than stopped, until they have waited for this time.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
@@ -109,7 +107,7 @@ impl Writes {
     /// Called for each successful probe.
     pub(super) async fn note_writes(&self, session: &Session, probe: &Probe, seen: &ServerStatus) {
         let now = boot_now();
-        if !lock(&self.0).sample(probe, seen, now) {
+        if !self.0.lock().sample(probe, seen, now) {
             return;
         }
         let waited = session
@@ -118,7 +116,7 @@ impl Writes {
             .ok()
             .and_then(|row| row.maybe::<i64>(0, "a wait").ok()?);
         let waited = waited.map(|ms| Duration::from_millis(ms.try_into().unwrap_or(0)));
-        let mut evidence = lock(&self.0);
+        let mut evidence = self.0.lock();
         // The statement can have run for long before it began to wait.
         let since = waited.map(|waited| (now - waited).max(evidence.progress_after));
         let since = since.or(confirmed(seen).is_none().then_some(now));
@@ -127,15 +125,15 @@ impl Writes {
 
     /// Called at the request for a shutdown, which ends the sessions of its clients.
     pub(crate) fn note_shutdown(&self) {
-        lock(&self.0).shutdown.get_or_insert(boot_now());
+        self.0.lock().shutdown.get_or_insert(boot_now());
     }
 
     pub(super) fn commits_wait(&self) -> bool {
-        lock(&self.0).waiting.is_some()
+        self.0.lock().waiting.is_some()
     }
 
     pub fn write_evidence(&self) -> LocalEvidence {
-        let evidence = lock(&self.0);
+        let evidence = self.0.lock();
         let is_stop = |(since, cause): &(BootInstant, OutageCause)| {
             matches!(cause, OutageCause::StandbysMissing(_))
                 || boot_now().since(*since) >= SLOW_COMMIT

@@ -3,8 +3,8 @@
 
 pub mod spare_database;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use howdah_core::status::Detector;
@@ -12,10 +12,10 @@ use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Problem};
 use howdah_os::clock::boot_now;
 use howdah_pgdata::session::{self, Account, DATABASES, Session, SessionError};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::context::Context;
-use crate::lock::lock;
 
 /// A kept session that does not answer within this time is not lent.
 const LENDING_LIMIT: Duration = Duration::from_millis(200);
@@ -62,7 +62,7 @@ impl Sessions {
 
     /// Offers the session of the probes to other tasks, or withdraws it.
     pub(super) fn lend(&self, session: Option<Session>) {
-        *lock(&self.kept_session) = session;
+        *self.kept_session.lock() = session;
     }
 
     /// Lets the next session try the first account.
@@ -96,18 +96,18 @@ impl Sessions {
                 result = self.log_in(limit) => break result,
             }
         };
-        *lock(&self.last_login) = Some((began, result.is_ok()));
+        *self.last_login.lock() = Some((began, result.is_ok()));
         result
     }
 
     /// When the last login of any task began, and whether it succeeded.
     pub(super) fn last_login(&self) -> Option<(BootInstant, bool)> {
-        *lock(&self.last_login)
+        *self.last_login.lock()
     }
 
     /// The session of the probes, if it is open.
     pub(super) fn lent_session(&self) -> Option<Session> {
-        lock(&self.kept_session).clone().filter(|session| !session.is_closed())
+        self.kept_session.lock().clone().filter(|session| !session.is_closed())
     }
 
     async fn log_in(&self, limit: Duration) -> Result<Session, SessionError> {
@@ -154,7 +154,7 @@ impl Sessions {
     /// have their own: a check can wait for a lock or a disk.
     pub(crate) async fn for_checks(&self, limit: Duration) -> Result<Session, SessionError> {
         if let Some(session) =
-            lock(&self.check_session).clone().filter(|session| !session.is_closed())
+            self.check_session.lock().clone().filter(|session| !session.is_closed())
         {
             return Ok(session);
         }
@@ -162,13 +162,13 @@ impl Sessions {
         // A session in another database would prevent CREATE DATABASE or DROP DATABASE.
         let may_stay =
             session.is_superuser && session.database == DATABASES[0] && self.uses_first_database();
-        *lock(&self.check_session) = may_stay.then(|| session.clone());
+        *self.check_session.lock() = may_stay.then(|| session.clone());
         Ok(session)
     }
 
     /// Called when a check has failed, because its session may hang.
     pub(crate) fn close_check_session(&self) {
-        *lock(&self.check_session) = None;
+        *self.check_session.lock() = None;
     }
 
     /// Leaves the first database if a statement is waiting to drop, rename or copy it, as the output of `pg_dumpall --clean`
@@ -176,7 +176,7 @@ impl Sessions {
     pub(crate) async fn make_way(&self) -> Result<(), SessionError> {
         let mut open = [&self.kept_session, &self.check_session].into_iter();
         let session =
-            open.find_map(|kept| lock(kept).clone().filter(|session| !session.is_closed()));
+            open.find_map(|kept| kept.lock().clone().filter(|session| !session.is_closed()));
         let Some(session) = session else { return Ok(()) };
         for query in [CONCERNS_A_DATABASE, DATABASE_IS_LOCKED] {
             if !session.row(&session.repeated(&[query]).await?).await?.flag(0, "a database")? {
@@ -261,7 +261,7 @@ impl Sessions {
 
     /// The session of the probes and the id of its process, if it works.
     pub(crate) async fn kept_session(&self) -> Option<(Session, i32)> {
-        let session = lock(&self.kept_session).clone()?.with_timeout(LENDING_LIMIT);
+        let session = self.kept_session.lock().clone()?.with_timeout(LENDING_LIMIT);
         let pid = session.row("SELECT pg_backend_pid()").await.ok()?.value(0, "the process id");
         Some((session, pid.ok()?))
     }

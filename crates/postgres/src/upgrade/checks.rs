@@ -5,10 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use howdah_os::files::bytes_below;
 use howdah_os::volume::{Space, free_bytes};
 use howdah_pgdata::conf::adopted_values::values_in;
 use howdah_pgdata::conf::judge::{Judge, Parameters};
-use howdah_pgdata::data::layout::{Layout, entries, tablespace_links};
+use howdah_pgdata::data::layout::{Layout, tablespace_links};
 use howdah_pgdata::data::swap;
 use howdah_pgdata::install::Install;
 use howdah_pgdata::versions;
@@ -200,10 +201,14 @@ impl Findings {
 
     fn measure(&mut self, data_dir: &Path) -> Result<(), RequestError> {
         let own = POSTGRES_DIRS.into_iter().filter(|dir| !["pg_wal", "pg_tblspc"].contains(dir));
-        let mut parts =
-            vec![(data_dir.to_owned(), own.map(|dir| size_of(&data_dir.join(dir))).sum::<u64>())];
+        let mut parts = vec![(
+            data_dir.to_owned(),
+            own.map(|dir| bytes_below(&data_dir.join(dir))).sum::<u64>(),
+        )];
         parts.extend(
-            tablespace_links(data_dir)?.into_iter().map(|(_, dir)| (dir.clone(), size_of(&dir))),
+            tablespace_links(data_dir)?
+                .into_iter()
+                .map(|(_, dir)| (dir.clone(), bytes_below(&dir))),
         );
         // For each volume, the bytes that are needed and those that are free.
         let mut volumes: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
@@ -268,15 +273,6 @@ fn extension_dir(install: &Install) -> Option<PathBuf> {
     let mut candidates =
         printed.into_iter().chain(usual).chain([debian]).map(|dir| dir.join("extension"));
     candidates.find(|dir| dir.join("plpgsql.control").is_file())
-}
-
-/// The size of the files below `dir`. They can disappear meanwhile.
-pub(super) fn size_of(dir: &Path) -> u64 {
-    let size = |entry: &PathBuf| match fs::symlink_metadata(entry) {
-        Ok(meta) if meta.is_dir() => size_of(entry),
-        meta => meta.map_or(0, |meta| meta.len()),
-    };
-    entries(dir).unwrap_or_default().iter().map(size).sum()
 }
 
 fn can_clone(dir: &Path) -> bool {

@@ -182,7 +182,7 @@ async fn survey_once(postgres: &LocalPostgres, to: u32) -> Result<Survey, Reques
         survey.add_database(&session, &database, from).await?;
     }
     for dir in ["pg_xact", "pg_multixact"] {
-        survey.catalog_bytes += super::checks::size_of(&postgres.data_dir().join(dir));
+        survey.catalog_bytes += howdah_os::files::bytes_below(&postgres.data_dir().join(dir));
     }
     Ok(survey)
 }

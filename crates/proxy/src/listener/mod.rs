@@ -8,12 +8,13 @@ pub mod waiting;
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use howdah_core::MemberName;
 use howdah_core::options::proxy::{Limits, PortKind};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -359,7 +360,7 @@ impl Listener {
     }
 
     pub fn sessions(&self) -> MutexGuard<'_, Sessions> {
-        self.sessions.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.sessions.lock()
     }
 
     pub fn note_login_step(&self) {
@@ -367,7 +368,7 @@ impl Listener {
     }
 
     fn last_login_step(&self) -> MutexGuard<'_, Instant> {
-        self.last_login_step.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.last_login_step.lock()
     }
 
     /// Whether clients are logging in to the primary, and make progress. Connections that the server has not answered yet

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use howdah_core::cluster::history::journal::Severity;
+use howdah_core::ids::millis;
 use howdah_core::report::{
     AppliedLog, ClusterReport, Level, ProblemReport, ScheduledOperation, Summary,
 };
@@ -158,7 +159,7 @@ impl From<MemberReport> for Member {
             receive_lag_bytes: member.lag.unwrap_or_default().receive_bytes,
             replay_lag_bytes: member.lag.unwrap_or_default().replay_bytes,
             lag_known: member.lag.is_some(),
-            age_ms: u64::try_from(member.age.as_millis()).unwrap_or(u64::MAX),
+            age_ms: millis(member.age),
             reason: member.reason.to_string(),
             tags: member.tags.into_iter().collect(),
             node_id: member.node_id.to_string(),
