@@ -16,3 +16,4 @@ pub mod output;
 mod own_files;
 mod proxy_machine;
 mod top;
+mod wait;

@@ -20,7 +20,6 @@ use howdah_rpc::control::{
     SettingChange,
 };
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
 
 use super::act::{Confirm, confirm, say, say_lines};
 use super::config::{overridden, overrides};
@@ -30,9 +29,9 @@ use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::follow::{LOST_CONNECTION, result};
 use crate::output::{self, settings};
+use crate::wait::{Seen, until};
 
 const HBA: &str = "postgresql.pg_hba";
-const PAUSE: Duration = Duration::from_millis(500);
 /// How long the client waits for a member with a majority, after it has lost its connection.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);
 /// A server needs a moment to report that no restart is pending any longer.
@@ -306,38 +305,30 @@ impl Apply<'_> {
             }
         }
         say(self.global.output, "lost the connection to the member; the others continue")?;
-        let mut heard = Instant::now();
-        while heard.elapsed() < SILENCE_LIMIT {
-            sleep(PAUSE).await;
-            match self.reach().await.map(|reached| reached.status) {
-                Ok(status) if status.voters.has_quorum && status.is_applying => {
-                    heard = Instant::now()
-                }
-                Ok(status) if status.voters.has_quorum => return Ok(true),
-                _ => {}
-            }
-        }
-        Err(Failure::Error(LOST_CONNECTION.to_owned()))
+        until(SILENCE_LIMIT, async || {
+            Ok(match self.reach().await.map(|reached| reached.status) {
+                Ok(status) if status.voters.has_quorum && status.is_applying => Seen::Working,
+                Ok(status) if status.voters.has_quorum => Seen::Done(true),
+                _ => Seen::Stuck(Failure::Error(LOST_CONNECTION.to_owned())),
+            })
+        })
+        .await
     }
 
     /// Fails if something still differs, for example after a failover, or after a change by another operator.
     async fn compare_again(&self) -> Result<ClusterReport, Failure> {
-        let began = Instant::now();
-        loop {
+        until(SETTLING_LIMIT, async || {
             let status = self.reach().await?.status;
             let rest = self.difference(&status).await;
             let why = match rest {
-                Ok(rest) if !rest.changed => return Ok(status),
+                Ok(rest) if !rest.changed => return Ok(Seen::Done(status)),
                 Ok(rest) => format!("still differs from the file:\n{}", for_people(&rest)),
                 Err(why) => format!("cannot be compared with the file again: {why}\n"),
             };
-            if began.elapsed() > SETTLING_LIMIT {
-                return Err(Failure::Refused(format!(
-                    "the cluster {why}See `howdah doctor`, and run this command again"
-                )));
-            }
-            sleep(PAUSE).await;
-        }
+            let text = format!("the cluster {why}See `howdah doctor`, and run this command again");
+            Ok(Seen::Stuck(Failure::Refused(text)))
+        })
+        .await
     }
 }
 

@@ -7,15 +7,14 @@ use howdah_core::progress::{Ending, Progress};
 use howdah_core::report::ClusterReport;
 use howdah_core::text::list;
 use howdah_rpc::control::BeginProcedureRequest;
-use tokio::time::{Instant, sleep};
 
 use super::act::{Printer, say};
 use crate::args::Format;
 use crate::client::{self, Endpoints};
 use crate::failure::{DONE, Failure};
 use crate::follow::{LOST_CONNECTION, result};
+use crate::wait::{Seen, until};
 
-const INTERVAL: Duration = Duration::from_millis(200);
 /// How long the client waits for a member that knows the progress.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);
 
@@ -88,28 +87,24 @@ impl Watch<'_> {
         index: usize,
         condition: impl Fn(&SequenceStep) -> bool,
     ) -> Result<SequenceStep, Failure> {
-        let mut heard = Instant::now();
-        loop {
-            if let Some(step) = self.sequence.steps.get(index).filter(|step| condition(step)) {
-                return Ok(step.clone());
-            }
-            if heard.elapsed() > SILENCE_LIMIT {
-                return Err(Failure::Error(LOST_CONNECTION.to_owned()));
-            }
-            sleep(INTERVAL).await;
-            let Ok(reached) = client::reach_other(self.endpoints, &self.status, "").await else {
-                continue;
-            };
-            match reached.status.sequence.clone().filter(|_| reached.status.voters.has_quorum) {
-                Some(found) if found.id == self.sequence.id => {
-                    (self.sequence, self.status, heard) = (found, reached.status, Instant::now());
-                }
-                Some(found) if found.id > self.sequence.id => {
-                    let text = "the restart has ended, and another has begun; `howdah audit` shows the results";
-                    return Err(Failure::Error(text.to_owned()));
-                }
-                _ => {}
-            }
+        let lost = || Seen::Stuck(Failure::Error(LOST_CONNECTION.to_owned()));
+        let wanted =
+            |sequence: &Sequence| sequence.steps.get(index).filter(|step| condition(step)).cloned();
+        if let Some(step) = wanted(&self.sequence) {
+            return Ok(step);
         }
+        until(SILENCE_LIMIT, async || {
+let Ok(reached) = client::reach_other(self.endpoints, &self.status, "").await else { return Ok(lost()); };
+match reached.status.sequence.clone().filter(|_| reached.status.voters.has_quorum) {
+    Some(found) if found.id == self.sequence.id => {
+        (self.sequence, self.status) = (found, reached.status);
+        Ok(wanted(&self.sequence).map_or(Seen::Working, Seen::Done))
+    }
+    Some(found) if found.id > self.sequence.id => {
+                    let text = "the restart has ended, and another has begun; `howdah audit` shows the results";
+        Err(Failure::Error(text.to_owned()))
+    }
+    _ => Ok(lost()),
+} }).await
     }
 }

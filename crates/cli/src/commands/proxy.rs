@@ -5,13 +5,13 @@ use std::time::Duration;
 use howdah_config::{SeparateProxyConfig, Warning};
 use howdah_pki::Role;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep};
 
 use super::agent::{AgentArgs, log_to_stderr};
 use super::run::warn;
 use crate::args::Global;
 use crate::failure::{DONE, Failure};
 use crate::proxy_machine::{access, load_for};
+use crate::wait::{Seen, until};
 
 const SECRET_LIMIT: Duration = Duration::from_secs(60);
 
@@ -54,16 +54,10 @@ async fn load_with_secret(
     global: &Global,
     pgbouncer: Option<&str>,
 ) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
-    let began = Instant::now();
-    loop {
-        let loaded = load_for(global, pgbouncer)?;
-        let Some(file) = loaded.0.missing_secrets.first() else { return Ok(loaded) };
-        if began.elapsed() > SECRET_LIMIT {
-            return Err(Failure::Usage(format!(
-                "no member has generated {}; start the members, or set HOWDAH_RAFT_PASSWORD to their secret",
-                file.display()
-            )));
-        }
-        sleep(Duration::from_millis(200)).await;
-    }
+    until(SECRET_LIMIT, async || {
+let loaded = load_for(global, pgbouncer)?;
+let Some(file) = loaded.0.missing_secrets.first() else { return Ok(Seen::Done(loaded)) };
+Ok(Seen::Stuck(Failure::Usage(format!(
+            "no member has generated {}; start the members, or set HOWDAH_RAFT_PASSWORD to their secret",
+file.display() )))) }).await
 }

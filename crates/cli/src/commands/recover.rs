@@ -8,17 +8,17 @@ use howdah_core::status::MemberState;
 use howdah_core::text::plain;
 use howdah_rpc::control::{RecoverRequest, RecoverResponse, Survivor};
 use serde::Serialize;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::act::{Confirm, confirm, say, say_lines, show_cluster};
 use crate::args::{Format, Global};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output;
+use crate::wait::{Seen, until};
 
 /// Time limit for the first writes, in addition to the lease. PostgreSQL may have much WAL to replay.
 const LIMIT: Duration = Duration::from_secs(300);
-const PAUSE: Duration = Duration::from_millis(250);
 /// An obstacle is shown when it has lasted this long. While the survivors restart, its hint would be bad advice.
 const LASTING: Duration = Duration::from_secs(8);
 const AFTER_RECOVERY: &str = "A lost member rejoins automatically when it starts. If it will not return, run `howdah member \
@@ -213,18 +213,17 @@ async fn wait_for_leader(
     plan: &RecoverResponse,
     ttl_ms: u64,
 ) -> Result<Reached, Failure> {
-    let mut deadline = Instant::now() + LIMIT + Duration::from_millis(ttl_ms);
+    let no_leader = || {
+        let text = "the recovery has begun, but there is no leader yet; see `howdah explain`";
+        Seen::Stuck(Failure::Refused(text.to_owned()))
+    };
     let mut last = String::new();
     let mut seen = (None, Instant::now());
-    while Instant::now() < deadline {
-        sleep(PAUSE).await;
-        let Ok(reached) = client::reach(endpoints).await else { continue };
+    until(LIMIT + Duration::from_millis(ttl_ms), async || {
+        let Ok(reached) = client::reach(endpoints).await else { return Ok(no_leader()) };
         let status = &reached.status;
         if has_recovered(status, plan) {
-            return Ok(reached);
-        }
-        if status.works_on_leadership() {
-            deadline = deadline.max(Instant::now() + LIMIT);
+            return Ok(Seen::Done(reached));
         }
         let is_new_group = status.epoch.0 > plan.epoch && status.voters.has_quorum;
         let why = status.not_writable.as_ref().filter(|_| is_new_group).map(ToString::to_string);
@@ -235,8 +234,7 @@ async fn wait_for_leader(
             say(format, &why)?;
             last = why;
         }
-    }
-    Err(Failure::Refused(
-        "the recovery has begun, but there is no leader yet; see `howdah explain`".to_owned(),
-    ))
+        Ok(if status.works_on_leadership() { Seen::Working } else { no_leader() })
+    })
+    .await
 }

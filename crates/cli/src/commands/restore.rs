@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{BackupsRequest, RestoreRequest};
-use tokio::time::Instant;
 
 use super::act::{Confirm, confirm};
 use super::backup::{named_store, report, until_ended};
@@ -13,6 +12,7 @@ use crate::client;
 use crate::failure::{DONE, Failure};
 use crate::output::backups::PlanView;
 use crate::output::{self, render};
+use crate::wait::{Seen, until};
 
 const OPEN_LIMIT: Duration = Duration::from_secs(120);
 
@@ -94,17 +94,15 @@ fn action(args: &RestoreArgs) -> Action {
 
 async fn until_writable(global: &Global) -> Result<(), Failure> {
     let endpoints = client::endpoints(global)?;
-    let mut deadline = Instant::now() + OPEN_LIMIT;
-    loop {
+    until(OPEN_LIMIT, async || {
         let status = client::reach(&endpoints).await?.status;
-        let Some(why) = status.not_serving() else { return Ok(()) };
-        if status.works_on_leadership() {
-            deadline = Instant::now() + OPEN_LIMIT;
-        } else if Instant::now() >= deadline {
-            return Err(Failure::Refused(format!(
+        Ok(match status.not_serving() {
+            None => Seen::Done(()),
+            Some(_) if status.works_on_leadership() => Seen::Working,
+            Some(why) => Seen::Stuck(Failure::Refused(format!(
                 "the cluster accepts no writes yet: {why}; see `howdah list`"
-            )));
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+            ))),
+        })
+    })
+    .await
 }

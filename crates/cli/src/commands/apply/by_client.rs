@@ -1,18 +1,15 @@
 //! The steps of `howdah apply`, with one request for each. This is for changes that do not fit into the log.
 //! It ends with this program.
 
-use std::time::Duration;
-
 use howdah_core::cluster::activity::applying::Stage;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Apply, ApplyView, has_pending_restart};
 use crate::commands::act::say;
 use crate::commands::member;
 use crate::commands::restart::{self, RestartArgs};
 use crate::failure::{DONE, Failure};
-
-const PAUSE: Duration = Duration::from_millis(500);
+use crate::wait::{Seen, until};
 
 impl Apply<'_> {
     pub(super) async fn carry_out_here(&self, view: &ApplyView) -> Result<u8, Failure> {
@@ -55,23 +52,19 @@ impl Apply<'_> {
         for name in names {
             member::admit(&mut self.reach().await?, name).await?;
         }
-        let deadline = Instant::now().checked_add(self.args.wait);
+        let began = Instant::now();
         for name in names {
             say(
                 self.global.output,
                 &format!("waiting for {name}; start Howdah there if it is not running"),
             )?;
-            while !self.reach().await?.status.any_member(name).is_some_and(|member| member.is_ready)
-            {
-                if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-                    return Err(Failure::Refused(format!(
-                        "{name} is not ready after {} s, so nothing else was changed; see `howdah list`, and run this \
-                         command again",
-                        self.args.wait.as_secs()
-                    )));
-                }
-                sleep(PAUSE).await;
-            }
+            until(self.args.wait.saturating_sub(began.elapsed()), async || {
+if self.reach().await?.status.any_member(name).is_some_and(|member| member.is_ready) { return Ok(Seen::Done(())); }
+Ok(Seen::Stuck(Failure::Refused(format!(
+                    "{name} is not ready after {} s, so nothing else was changed; see `howdah list`, and run this \
+                     command again",
+                    self.args.wait.as_secs()
+)))) }).await?;
         }
         Ok(())
     }

@@ -11,17 +11,17 @@ use std::{fs, io};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use howdah_core::text::shell_word;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::install::{HOME, Installation, set_owners};
 use crate::client::Endpoints;
 use crate::commands::ready::ask_member;
 use crate::failure::Failure;
+use crate::wait::{Seen, until};
 
 const ON_MACHINE: &str = include_str!("on_machine.sh");
 /// A copy of existing data can take longer, and continues without this command.
 const READY_LIMIT: Duration = Duration::from_secs(300);
-const PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -69,15 +69,12 @@ pub async fn wait_until_ready(members: &Endpoints) -> Result<(), Failure> {
     for address in &members.addresses {
         say(&format!("Waiting until {address} is ready"));
         let endpoint = Endpoints { addresses: vec![address.clone()], ..members.clone() };
-        while let Some(why) = ask_member(&endpoint).await {
-            if began.elapsed() > READY_LIMIT {
-                return Err(Failure::Error(format!(
-                    "the installation is complete, but {address} is not ready yet: {why}; run `howdah doctor` as root on that \
-                     machine, or repeat the command to wait longer"
-                )));
-            }
-            sleep(PAUSE).await;
-        }
+        until(READY_LIMIT.saturating_sub(began.elapsed()), async || {
+let Some(why) = ask_member(&endpoint).await else { return Ok(Seen::Done(())) };
+Ok(Seen::Stuck(Failure::Error(format!(
+                "the installation is complete, but {address} is not ready yet: {why}; run `howdah doctor` as root on that \
+                 machine, or repeat the command to wait longer"
+)))) }).await?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use crate::client::{self, Endpoints};
 use crate::commands::act::follow;
 use crate::commands::procedure;
 use crate::failure::{DONE, Failure, REFUSED};
+use crate::wait::{Seen, until};
 
 /// Time for a member to catch up, before the next one is restarted. It begins again while a member makes progress.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -132,22 +133,21 @@ impl Client<'_> {
         otherwise: &str,
         reached: impl AsyncFn() -> Result<bool, Failure>,
     ) -> Result<u8, Failure> {
-        let mut deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
-        while !reached().await? {
+        until(CATCH_UP_TIMEOUT, async || {
+            if reached().await? {
+                return Ok(Seen::Done(DONE));
+            }
             let works = |member: &MemberReport| {
                 member.facts.is_working && member.state != MemberState::Unreachable
             };
             if self.status().await.is_ok_and(|status| status.members.iter().any(works)) {
-                deadline = tokio::time::Instant::now() + CATCH_UP_TIMEOUT;
+                return Ok(Seen::Working);
             }
-            if tokio::time::Instant::now() >= deadline {
-                return Err(Failure::Refused(format!(
-                    "{otherwise} after {} s; the remaining steps were left out; see `howdah list`",
-                    CATCH_UP_TIMEOUT.as_secs()
-                )));
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        Ok(DONE)
+            Ok(Seen::Stuck(Failure::Refused(format!(
+                "{otherwise} after {} s; the remaining steps were left out; see `howdah list`",
+                CATCH_UP_TIMEOUT.as_secs()
+            ))))
+        })
+        .await
     }
 }
