@@ -68,13 +68,13 @@ pub async fn run(parts: Parts) {
 
 fn report_problems(node: &NodeHandle) {
     let all = node.observations.migrations.lock().clone();
-    let stopped = all.iter().find_map(|(database, progress)| {
+    let stopped = all.iter().filter_map(|(database, progress)| {
         Some(Problem::MigrationStopped {
             database: database.clone(),
             cause: progress.failure.clone()?,
         })
     });
-    let behind = all.iter().find_map(|(database, progress)| {
+    let behind = all.iter().filter_map(|(database, progress)| {
         Some(Problem::MigrationBehind {
             database: database.clone(),
             bytes: progress.retained_bytes?,

@@ -14,43 +14,43 @@ use parking_lot::Mutex;
 
 #[derive(Debug, Default)]
 pub struct Problems {
-    known: Mutex<BTreeMap<Detector, Problem>>,
+    /// No list is empty.
+    known: Mutex<BTreeMap<Detector, Vec<Problem>>>,
     /// The name of the last command that the replicated log has refused.
     refused: Mutex<Option<&'static str>>,
 }
 
 impl ProblemStore for Problems {
-    fn set(&self, detector: Detector, problem: Option<Problem>) {
-        Self::set(self, detector, problem);
+    fn set_all(&self, detector: Detector, problems: Vec<Problem>) {
+        Self::set(self, detector, problems);
     }
 
-    fn get(&self, detector: Detector) -> Option<Problem> {
-        self.known.lock().get(&detector).cloned()
+    fn of(&self, detector: Detector) -> Vec<Problem> {
+        self.known.lock().get(&detector).cloned().unwrap_or_default()
     }
 }
 
 impl Problems {
-    /// Sets or removes the problem that this detector reports.
-    pub fn set(&self, detector: Detector, problem: Option<Problem>) {
+    /// Replaces the problems that this detector reports.
+    pub fn set(&self, detector: Detector, problems: impl IntoIterator<Item = Problem>) {
+        let new: Vec<Problem> = problems.into_iter().collect();
         let mut known = self.known.lock();
-        match problem {
-            None => {
-                if let Some(old) = known.remove(&detector) {
-                    tracing::info!("resolved: {}", plain(&old.to_string()));
-                }
-            }
-            Some(problem) => {
-                // Logged only when the problem begins, because the numbers in its text often change.
-                if known.insert(detector, problem.clone()).is_none() {
-                    tracing::warn!("{}", plain(&problem.to_string()));
-                }
-            }
+        let old = known.remove(&detector).unwrap_or_default();
+        // Logged only when their number changes, because the figures in their texts often do.
+        for begun in new.iter().filter(|problem| new.len() > old.len() && !old.contains(problem)) {
+            tracing::warn!("{}", plain(&begun.to_string()));
+        }
+        for ended in old.iter().filter(|problem| old.len() > new.len() && !new.contains(problem)) {
+            tracing::info!("resolved: {}", plain(&ended.to_string()));
+        }
+        if !new.is_empty() {
+            known.insert(detector, new);
         }
     }
 
     /// Like [`Self::set`], for a problem that every healthy cluster has for a while. Its beginning is not logged as a warning.
     pub fn set_expected(&self, detector: Detector, problem: Problem) {
-        if self.known.lock().insert(detector, problem.clone()).is_none() {
+        if self.known.lock().insert(detector, vec![problem.clone()]).is_none() {
             tracing::info!("{}", plain(&problem.to_string()));
         }
     }
@@ -63,7 +63,7 @@ impl Problems {
     }
 
     pub fn all(&self) -> Vec<Problem> {
-        self.known.lock().values().cloned().collect()
+        self.known.lock().values().flatten().cloned().collect()
     }
 
     /// Notes the result of a proposal. A command that the log refuses for good is a problem, until the log accepts one
@@ -86,6 +86,20 @@ impl Problems {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_detector_reports_each_of_its_problems() {
+        let stopped = |database: &str| Problem::MigrationStopped {
+            database: database.to_owned(),
+            cause: Diagnostic::default(),
+        };
+        let problems = Problems::default();
+        for present in [vec![stopped("a"), stopped("b")], vec![stopped("b")], Vec::new()] {
+            problems.set(Detector::MigrationStopped, present.clone());
+            assert_eq!(problems.all(), present);
+            assert_eq!(problems.has(Detector::MigrationStopped), !present.is_empty());
+        }
+    }
 
     #[test]
     fn refused_command_is_a_problem_until_one_of_its_kind_is_accepted() {

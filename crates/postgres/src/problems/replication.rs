@@ -75,11 +75,11 @@ pub(super) async fn check_retained_wal(
     probe: &Probe,
 ) -> Result<Option<Problem>, RequestError> {
     let inactive = probe.slots.iter().filter(|slot| !slot.active);
-    if let Some(Problem::SlotLost(name)) = postgres.context.problems.get(Detector::SlotLost)
-        && !inactive.clone().any(|slot| slot.name == name)
-    {
-        postgres.context.problems.set(Detector::SlotLost, None);
-    }
+    let mut lost = postgres.context.problems.of(Detector::SlotLost);
+    lost.retain(|problem| {
+        inactive.clone().any(|slot| *problem == Problem::SlotLost(slot.name.clone()))
+    });
+    postgres.context.problems.set_all(Detector::SlotLost, lost);
     let age =
         |position: Option<Lsn>| position.map_or(Duration::ZERO, |lsn| postgres.probes.wal_age(lsn));
     let behind = probe.slots.iter().filter(|slot| !slot.active || age(slot.restart) >= SLOT_BEHIND);
@@ -95,8 +95,9 @@ pub(super) async fn check_retained_wal(
     let space = Space::of(&postgres.data_dir().join("pg_wal")).ok();
     let (free, total) = space.map_or((u64::MAX, 0), |space| (space.free_bytes, space.total_bytes));
     if !slot.active && free < bytes && free < total / 5 && slots::is_of_member(slot) {
-        let lost = (!probe.in_recovery).then(|| Problem::SlotLost(slot.name.clone()));
-        postgres.context.problems.set(Detector::SlotLost, lost);
+        if !probe.in_recovery {
+            postgres.context.problems.add(Detector::SlotLost, Problem::SlotLost(slot.name.clone()));
+        }
         // The next probe creates it again, at the present position.
         slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
         // Only a checkpoint removes WAL. It continues after the time limit.
@@ -123,8 +124,8 @@ pub(super) async fn check_retained_wal(
     Ok((is_near_limit || is_delayed).then_some(problem))
 }
 
-/// Finds a logical slot that has lost its WAL, or that has remained on a standby when the leader changed.
-pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Problem> {
+/// Finds the logical slots that have lost their WAL, or that have remained on a standby when the leader changed.
+pub(super) fn logical_slots(postgres: &LocalPostgres, probe: &Probe) -> Vec<Problem> {
     let state = postgres.state();
     let of_leader = state
         .held()
@@ -140,8 +141,11 @@ pub(super) fn logical_slot(postgres: &LocalPostgres, probe: &Probe) -> Option<Pr
     let is_obsolete = |slot: &Slot| {
         probe.in_recovery && slot.synced && slot.is_lost() && !of_leader.contains(&slot.name)
     };
-    let mut unused =
+    let unused =
         probe.slots.iter().filter(|slot| !slot.physical && !slot.active && !is_obsolete(slot));
-    let slot = unused.find(|slot| slot.is_lost() || probe.in_recovery && !is_copy(slot))?;
-    Some(Problem::LogicalSlotUnusable { slot: slot.name.clone(), on_standby: probe.in_recovery })
+    let unusable = unused.filter(|slot| slot.is_lost() || probe.in_recovery && !is_copy(slot));
+    let on_standby = probe.in_recovery;
+    unusable
+        .map(|slot| Problem::LogicalSlotUnusable { slot: slot.name.clone(), on_standby })
+        .collect()
 }

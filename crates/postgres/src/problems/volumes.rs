@@ -45,7 +45,7 @@ pub(super) async fn check(postgres: &LocalPostgres) {
                 location.map(|path| Problem::MissingTablespace(path.display().to_string()));
             postgres.context.problems.set(Detector::MissingTablespace, problem);
         }
-        postgres.context.problems.set(Detector::TablespaceVolume, found.tablespace);
+        postgres.context.problems.set_all(Detector::TablespaceVolume, found.tablespaces);
         postgres.context.problems.set(Detector::DataVolume, found.data);
         postgres.context.problems.set(Detector::WalVolume, found.wal);
         postgres.context.problems.set(Detector::RaftVolume, found.raft);
@@ -107,7 +107,7 @@ struct VolumeProblems {
     data: Option<Problem>,
     wal: Option<Problem>,
     raft: Option<Problem>,
-    tablespace: Option<Problem>,
+    tablespaces: Vec<Problem>,
     permissions: Option<Problem>,
     old_data: Option<Problem>,
     lost_wal: Option<Problem>,
@@ -142,7 +142,7 @@ impl VolumeProblems {
             data,
             wal,
             raft,
-            tablespace: tablespaces.iter().find_map(|dir| tablespace_volume(dir)),
+            tablespaces: tablespaces.iter().filter_map(|dir| tablespace_volume(dir)).collect(),
             usage: own.chain(fullest.map(|usage| (Volume::Tablespace, usage))).collect(),
             room_bytes: room_in(tablespaces.into_iter().chain([existing.to_owned()])),
             permissions: permissions(data_dir),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::{BoxFuture, FutureExt as _, join_all};
 use howdah_core::Problem;
 use howdah_core::status::Detector;
 use howdah_os::clock::next_tick;
@@ -50,6 +51,63 @@ const OF_RUNNING_SERVER: [Detector; 20] = [
     Detector::PermanentSlot,
 ];
 
+/// A check that keeps nothing from one time to the next.
+struct Regular {
+    /// Completes "cannot check".
+    subject: &'static str,
+    interval: fn(&LocalPostgres) -> Duration,
+    needs_server: bool,
+    /// It also runs at once after a change of the settings or of the role.
+    is_woken: bool,
+    run: fn(&LocalPostgres) -> BoxFuture<'_, Result<(), RequestError>>,
+}
+
+const REGULAR: [Regular; 3] = [
+    Regular {
+        subject: "the volumes",
+        interval: interval_of_writes,
+        needs_server: true,
+        is_woken: false,
+        run: |postgres| volumes::check_writes(postgres).map(Ok).boxed(),
+    },
+    Regular {
+        subject: "for WAL that is not archived",
+        interval: |_| INTERVAL,
+        needs_server: false,
+        is_woken: false,
+        run: |postgres| archive::archive_remaining(postgres).boxed(),
+    },
+    Regular {
+        subject: "the logical slots",
+        interval: |_| INTERVAL,
+        needs_server: false,
+        is_woken: true,
+        run: |postgres| postgres.slots.provide_logical_slots().boxed(),
+    },
+];
+
+impl Regular {
+    async fn repeat(&self, postgres: &LocalPostgres) {
+        let mut woken = postgres.context.check_now.subscribe();
+        loop {
+            let due = next_tick((self.interval)(postgres)).into();
+            match self.is_woken {
+                true => drop(timeout_at(due, woken.changed()).await),
+                false => sleep_until(due).await,
+            }
+            if !self.needs_server || postgres.server.postmaster().await.is_ok() {
+                postgres.checks.outcomes.note(self.subject, (self.run)(postgres).await);
+            }
+        }
+    }
+}
+
+fn interval_of_writes(postgres: &LocalPostgres) -> Duration {
+    let leads =
+        postgres.state().held().is_some_and(|record| record.holder == postgres.context.config.name);
+    if leads && !volumes::shares_volume_with_log(postgres) { LEADER_INTERVAL } else { INTERVAL }
+}
+
 /// What one check leaves for the next.
 #[derive(Default)]
 struct Memory {
@@ -71,38 +129,6 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
             }
         }
     };
-    let writes = async {
-        loop {
-            let is_urgent = postgres
-                .state()
-                .held()
-                .is_some_and(|record| record.holder == postgres.context.config.name)
-                && !volumes::shares_volume_with_log(&postgres);
-            sleep_until(next_tick(if is_urgent { LEADER_INTERVAL } else { INTERVAL }).into()).await;
-            if postgres.server.postmaster().await.is_ok() {
-                volumes::check_writes(&postgres).await;
-            }
-        }
-    };
-    let archiving = async {
-        loop {
-            sleep_until(next_tick(INTERVAL).into()).await;
-            postgres
-                .checks
-                .outcomes
-                .note("for WAL that is not archived", archive::archive_remaining(&postgres).await);
-        }
-    };
-    let logical_slots = async {
-        let mut woken = postgres.context.check_now.subscribe();
-        loop {
-            let _ = timeout_at(next_tick(INTERVAL).into(), woken.changed()).await;
-            postgres
-                .checks
-                .outcomes
-                .note("the logical slots", postgres.slots.provide_logical_slots().await);
-        }
-    };
     let making_way = async {
         loop {
             sleep_until(next_tick(MAKE_WAY_INTERVAL).into()).await;
@@ -117,9 +143,7 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
     let unlogged = unlogged::watch(&postgres);
     tokio::join!(
         checks,
-        writes,
-        archiving,
-        logical_slots,
+        join_all(REGULAR.iter().map(|check| check.repeat(&postgres))),
         watch_files(&postgres),
         databases::watch(&postgres),
         making_way,
@@ -231,7 +255,7 @@ async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<b
     postgres
         .context
         .problems
-        .set(Detector::LogicalSlot, replication::logical_slot(postgres, probe));
+        .set_all(Detector::LogicalSlot, replication::logical_slots(postgres, probe));
     let roles = if primary { postgres.roles.restore_roles(session).await } else { Ok(()) };
     outcomes.note("the roles for replication", roles);
     let retained = replication::check_retained_wal(postgres, session, probe).await;

@@ -50,12 +50,9 @@ impl Slots {
             return Ok(());
         }
         let wanted = slots::wanted(&state, &self.context.config.name);
-        if let Some(slot) =
-            probe.slots.iter().find(|slot| wanted.contains(&slot.name) && slot.is_lost())
+        for slot in probe.slots.iter().filter(|slot| wanted.contains(&slot.name) && slot.is_lost())
         {
-            self.context
-                .problems
-                .set(Detector::SlotLost, Some(Problem::SlotLost(slot.name.clone())));
+            self.context.problems.add(Detector::SlotLost, Problem::SlotLost(slot.name.clone()));
         }
         slots::change(session, &slots::on_primary(&wanted, &probe.slots)).await
     }

@@ -60,21 +60,21 @@ impl Slots {
         session: &Session,
         probe: &Probe,
     ) -> Result<(), RequestError> {
-        let mut problem = self.drop_removed_slots(session).await?;
+        let mut problems = self.drop_removed_slots(session).await?;
         if !probe.in_recovery {
-            problem = self.adjust_slots(session, probe).await.or(problem);
+            problems.extend(self.adjust_slots(session, probe).await);
         } else if self.context.state().is_standby_cluster() {
             self.drop_slots_of_source(session, probe).await?;
         } else if versions::has_slot_sync(self.context.install().major) {
             self.make_way_for_copies(session, probe).await?;
         }
-        self.context.problems.set(Detector::SlotDefinition, problem);
+        self.context.problems.set_all(Detector::SlotDefinition, problems);
         Ok(())
     }
 
-    async fn drop_removed_slots(&self, session: &Session) -> Result<Option<Problem>, RequestError> {
+    async fn drop_removed_slots(&self, session: &Session) -> Result<Vec<Problem>, RequestError> {
         let state = self.context.state();
-        let mut problem = None;
+        let mut problems = Vec::new();
         for name in state.settings_history.slots_to_drop(&self.context.config.name) {
             if find(&session.probe().await?, name)
                 .is_some_and(|slot| self.is_another_slot(&state, slot))
@@ -91,8 +91,8 @@ impl Slots {
                     self.record_slot(&state, name, false)
                 }
                 Some(slot) if slot.active && slot.is_usable() && dropped.is_ok() => {
-                    problem =
-                        Some(Problem::Slot { slot: name.clone(), what: SlotProblem::NotDropped });
+                    problems
+                        .push(Problem::Slot { slot: name.clone(), what: SlotProblem::NotDropped });
                 }
                 _ => {}
             }
@@ -103,7 +103,7 @@ impl Slots {
                 self.record_slot(&state, name, true);
             }
         }
-        Ok(problem)
+        Ok(problems)
     }
 
     /// Whether the slot only has the name of a removed one: it differs from that definition, or is the copy of a slot
@@ -122,9 +122,9 @@ impl Slots {
     }
 
     /// On a primary, compares each slot with its definition, and sets the option `failover` where it is missing.
-    async fn adjust_slots(&self, session: &Session, probe: &Probe) -> Option<Problem> {
+    async fn adjust_slots(&self, session: &Session, probe: &Probe) -> Vec<Problem> {
         let state = self.context.state();
-        let mut problem = None;
+        let mut problems = Vec::new();
         for slot in probe.slots.iter().filter(|slot| slot.is_usable()) {
             let Some(defined) = state.settings.slots.get(&slot.name) else { continue };
             let what = if let Some(found) = difference(slot, defined) {
@@ -138,9 +138,9 @@ impl Slots {
             } else {
                 continue;
             };
-            problem = Some(Problem::Slot { slot: slot.name.clone(), what });
+            problems.push(Problem::Slot { slot: slot.name.clone(), what });
         }
-        problem
+        problems
     }
 
     /// Called before a primary admits clients, because no consumer must be disconnected then.
@@ -203,14 +203,14 @@ impl Slots {
         let state = self.context.state();
         let slots = self.definitions();
         let leads = state.held().is_some_and(|record| record.holder == self.context.config.name);
-        let mut problem = None;
+        let mut problems = Vec::new();
         if leads && !slots.is_empty() {
             let probe = self.sessions.session(LIMIT).await?.probe().await?;
             for slot in slots.iter().filter(|_| !probe.in_recovery) {
-                problem = problem.or(self.provide(&state, slot, &probe).await?);
+                problems.extend(self.provide(&state, slot, &probe).await?);
             }
         }
-        self.context.problems.set(Detector::PermanentSlot, problem);
+        self.context.problems.set_all(Detector::PermanentSlot, problems);
         if !leads && !versions::has_slot_sync(self.context.install().major) {
             self.follow_logical_slots().await?;
         }

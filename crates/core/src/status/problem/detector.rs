@@ -2,7 +2,7 @@
 
 use super::Problem;
 
-/// A part of a member that looks for problems. Each reports at most one at a time, which replaces its previous one.
+/// A part of a member that looks for problems. Each report replaces all problems of its previous one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Detector {
     MigrationStopped,
@@ -115,10 +115,29 @@ pub enum Detector {
 
 /// The present problems of this member.
 pub trait ProblemStore: Send + Sync {
-    /// Sets or removes the problem that this detector reports.
-    fn set(&self, detector: Detector, problem: Option<Problem>);
+    /// Replaces the problems that this detector reports.
+    fn set_all(&self, detector: Detector, problems: Vec<Problem>);
 
-    fn get(&self, detector: Detector) -> Option<Problem>;
+    /// For a detector that has only one subject.
+    fn set(&self, detector: Detector, problem: Option<Problem>) {
+        self.set_all(detector, problem.into_iter().collect());
+    }
+
+    /// Adds a problem to those of this detector, unless it is among them.
+    fn add(&self, detector: Detector, problem: Problem) {
+        let mut all = self.of(detector.clone());
+        if !all.contains(&problem) {
+            all.push(problem);
+            self.set_all(detector, all);
+        }
+    }
+
+    fn of(&self, detector: Detector) -> Vec<Problem>;
+
+    /// The first of its problems.
+    fn get(&self, detector: Detector) -> Option<Problem> {
+        self.of(detector).into_iter().next()
+    }
 
     fn has(&self, detector: Detector) -> bool {
         self.get(detector).is_some()
