@@ -51,9 +51,12 @@ impl ClusterState {
             .collect();
         let mut voters =
             voters::forecast(self, |name| (self.membership.voters.contains(name), true));
-        let takeover = if standbys.len() <= usize::from(leader.is_none()) {
+        // Without a leader, one of these members will lead first, so a takeover needs a second one.
+        let needed = if leader.is_some() { 1 } else { 2 };
+        let takeover = if standbys.len() < needed {
             Takeover::NoStandby
-        } else if voters.len().saturating_sub(1) * 2 <= voters.len() {
+        } else if voters.len() < 3 {
+            // With one or two voters, the loss of one ends the majority.
             Takeover::NoMajority { site: self.voting_site().map(str::to_owned) }
         } else {
             Takeover::By { standbys, is_synchronous: self.may_be_synchronous() }

@@ -217,11 +217,13 @@ impl<'a> Group<'a> {
     /// The number of voters to choose among these candidates. It is normally odd. However, while the node of a member is
     /// being replaced, the other voters keep their votes, even if their number is even.
     fn size(&self, candidates: &[&Node]) -> usize {
-        let membership = &self.state.membership;
-        let staying = self.state.all_members().filter(|(name, _)| self.may_vote(name)).count();
-        let has_voted = |node: &&&Node| node.votes && membership.voters.contains(&node.member);
-        let remaining = candidates.iter().filter(has_voted).count();
-        let size = voters_for(candidates.len()).max(remaining.min(voters_for(staying)));
+        let members = self.state.all_members().filter(|(name, _)| self.may_vote(name)).count();
+        let recorded = &self.state.membership.voters;
+        let still_voting =
+            candidates.iter().filter(|node| node.votes && recorded.contains(&node.member)).count();
+        // Of three members, one gets a new node. The two candidates alone would have one voter, but both keep their votes.
+        let kept = still_voting.min(voters_for(members));
+        let size = voters_for(candidates.len()).max(kept);
         // With three sites, fewer voters are better than a majority at one of them.
         (3..=size)
             .rev()
