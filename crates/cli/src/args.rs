@@ -115,7 +115,7 @@ pub struct DemoArgs {
     /// Timers and ttl of the cluster
     #[arg(long, value_enum, default_value_t)]
     pub profile: ProfileArg,
-    /// Time to live of the lease, in seconds
+    /// Time to live of the lease, such as 5s
     #[arg(long, value_parser = duration)]
     pub ttl: Option<Duration>,
     /// Whether commits wait for standbys
@@ -179,6 +179,7 @@ mod tests {
 
     #[test]
     fn each_option_with_a_duration_has_the_same_grammar() {
+        use clap::CommandFactory as _;
         for option in [
             "restart --timeout",
             "ready --wait",
@@ -187,7 +188,8 @@ mod tests {
             "upgrade --to 17 --max-pause",
         ] {
             let parse = |value| {
-                crate::commands::Cli::try_parse_from(format!("howdah {option} {value}").split(' '))
+                crate::commands::Cli::command()
+                    .try_get_matches_from(format!("howdah {option} {value}").split(' '))
             };
             for value in ["2", "2.5", "1.5s", "2500ms", "2min", "1h"] {
                 assert!(parse(value).is_ok(), "{option} {value}");

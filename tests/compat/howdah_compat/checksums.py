@@ -25,7 +25,8 @@ def read_checksum(name: str, keys: Path) -> Checksums:
     with open_channel(ADDRESSES[name]["control"], keys) as channel:
         call: Any = channel.unary_unary(LOG)
         response = Empty.FromString(call(b"", timeout=20))
-    fields: dict[int, Any] = {one.field_number: one.data for one in UnknownFieldSet(response)}
+    unknown: Any = UnknownFieldSet(response)
+    fields: dict[int, Any] = {one.field_number: one.data for one in unknown}
     return {fields[APPLIED_INDEX]: fields[STATE_CHECKSUM]}
 
 

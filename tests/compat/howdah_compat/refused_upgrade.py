@@ -71,7 +71,7 @@ def check_new_agent(
 ) -> None:
     """The restart gets no further than its first member, whose PostgreSQL continues to run."""
     started = run_as_superuser(members, first, STARTED)
-    command = [members.binary, "restart", "--agents", "--yes"]
+    command = [str(members.binary), "restart", "--agents", "--yes"]
     with subprocess.Popen(command, env=members.program.env, stdout=subprocess.DEVNULL) as client:
         try:
             await_refusal(members, first, binary, writer, report)

@@ -26,7 +26,8 @@ pub(super) async fn of_member(
     let data_dir = postgres.data_dir();
     let me = &postgres.context.config.name;
     let control = ControlData::read(postgres.install(), &data_dir).await?;
-    if let Some(are_on) = needs.has_checksums.filter(|are_on| *are_on != control.data_checksums) {
+    let are_on = needs.has_checksums;
+    if are_on != control.data_checksums {
         let (state, option) = if are_on { ("off", "--enable") } else { ("on", "--disable") };
         found.push(format!(
             "data checksums are {state}, unlike on the leader; run `howdah fence {me}`, there \

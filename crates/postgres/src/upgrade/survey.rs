@@ -55,8 +55,7 @@ pub struct Needs {
     pub dictionary_files: BTreeSet<String>,
     /// The number of replication origins.
     pub origins: u32,
-    /// `None` if the leader runs version 0.4.0.
-    pub has_checksums: Option<bool>,
+    pub has_checksums: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -168,7 +167,7 @@ async fn survey_once(postgres: &LocalPostgres, to: u32) -> Result<Survey, Reques
     survey.needs.libraries.extend(texts(&session, SESSION_LIBRARIES).await?);
     survey.add_lock_table(&session, from, to).await?;
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
-    survey.needs.has_checksums = Some(control.data_checksums);
+    survey.needs.has_checksums = control.data_checksums;
     survey.add_archive(postgres, &session).await?;
     survey.add_losses(&session).await?;
     survey.needs.origins =

@@ -143,28 +143,6 @@ fn with_own_secrets(shell: &Shell) -> Result<()> {
     it.uninstall()
 }
 
-/// The first members share a node, which the new chart must not forbid.
-pub(super) async fn from_0_3_0(shell: &Shell) -> Result<()> {
-    let it = Release::named(shell, "old");
-    it.run(
-        r#"mkdir v3; git -C "$CHECKOUT" archive 4ad74821 deploy/kubernetes deploy/monitoring | tar -xC v3
-        kubectl cordon node3
-        helm install old v3/deploy/kubernetes --set image=howdah-test:0.3.0,pooler.enabled=true,roles.reports.login=true \
-            --set settings.postgresql.parameters.work_mem=6MB 2>&1
-        sql rw 'CREATE TABLE t (id bigint)'"#,
-    )?;
-    let secrets = "for name in raft app role-reports; do secret old-$name password; done";
-    let before = it.run(secrets)?;
-    it.expect("! change", "needs an image with Howdah")?;
-    it.planned("an upgrade from the chart of 0.3.0", "upgrade --set image=howdah-test:17").await?;
-    it.expect(secrets, &before)?;
-    it.expect("sql pooler-rw 'SHOW work_mem'", "6MB")?;
-    it.eventually("howdah doctor", "the cluster would stop if the node").await?;
-    it.run("kubectl uncordon node3; upgrade --set settings.postgresql.parameters.work_mem=7MB")?;
-    it.eventually("sql rw 'SHOW work_mem'", "7MB").await?;
-    it.uninstall()
-}
-
 /// Follows docs/major-upgrade.md, under pgbench, with an extension and a pooler.
 pub(super) async fn major_upgrade(shell: &Shell) -> Result<()> {
     let it = Release::named(shell, "major");

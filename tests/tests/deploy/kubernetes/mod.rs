@@ -27,7 +27,7 @@ const TOOLS: &str = "/var/tmp/howdah-kubernetes/conda/bin";
 const SHORT: &str = "wrong_values,delete_leader,cut_leader,parameter";
 const ALL: &str = "wrong_values,delete_leader,kill_leader,cut_leader,cut_standby,drain,three_drains,lost_node,\
     rolling_update,parameter,passwords,scale,hibernate,supervised,standbys_first,rollback,job_without_contact,slow_api,without_api,\
-    witness,no_rights,added_node,larger_volumes,own_certificate,repair,templates_alone,dependency,from_0_3_0,from_0_4_0,from_0_5_0,\
+    witness,no_rights,added_node,larger_volumes,own_certificate,repair,templates_alone,dependency,from_0_5_0,from_0_6_0,\
     major_upgrade,backups,second_site,standby_of";
 
 /// A shell with Helm and kubectl, in which `$CHART` is the chart.
@@ -104,9 +104,8 @@ async fn run(shell: &Shell, scenario: &str, shared: &mut Option<Release>) -> Res
         "no_rights" => variants::no_rights(alone()?).await,
         "templates_alone" => gitops::templates_alone(alone()?).await,
         "dependency" => gitops::dependency(alone()?),
-        "from_0_3_0" => gitops::from_0_3_0(alone()?).await,
-        "from_0_4_0" => updates::from_release(alone()?, "0.4.0", "45ae98b6").await,
-        "from_0_5_0" => updates::from_release(alone()?, "0.5.0", "bceb48d0").await,
+        "from_0_5_0" => updates::from_older_release(alone()?).await,
+        "from_0_6_0" => updates::from_previous_release(alone()?).await,
         "repair" => updates::repair(alone()?).await,
         "added_node" => variants::added_node(alone()?).await,
         "larger_volumes" => gitops::larger_volumes(alone()?).await,

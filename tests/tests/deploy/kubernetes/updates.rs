@@ -67,25 +67,34 @@ pub(super) async fn repair(shell: &Shell) -> Result<()> {
     it.uninstall()
 }
 
-/// The members of these versions replace no pods, and the chart of 0.4.0 has a stricter rule for the nodes.
-pub(super) async fn from_release(shell: &Shell, version: &str, commit: &str) -> Result<()> {
+fn install_release(shell: &Shell, version: &str, commit: &str) -> Result<Release> {
     let it = Release::named(shell, &format!("v{}", version.replace('.', "")));
     it.run(&format!(
         r#"mkdir $NAME; git -C "$CHECKOUT" archive {commit} deploy/kubernetes deploy/monitoring | tar -xC $NAME
         helm install $NAME $NAME/deploy/kubernetes --set image=howdah-test:{version},pooler.enabled=true 2>&1; applied
         sql rw 'CREATE TABLE t (id bigint)'"#
     ))?;
-    let rule = "kubectl get statefulset $NAME -o json | jq '.spec.template.spec.topologySpreadConstraints[] |
-        select(.topologyKey | endswith(\"hostname\")) | .minDomains, .whenUnsatisfiable'";
-    let before = it.run(rule)?;
-    it.expect("! change --set primaryUpdateStrategy=standbysFirst", "0.6.0 or later")?;
-    if version == "0.5.0" {
-        it.planned("the chart alone", "upgrade").await?;
-    }
+    Ok(it)
+}
+
+pub(super) async fn from_previous_release(shell: &Shell) -> Result<()> {
+    let it = install_release(shell, "0.6.0", "99c4a3ad")?;
+    it.planned("the chart alone", "upgrade").await?;
     let line = "upgrade --set image=howdah-test:17,primaryUpdateStrategy=standbysFirst";
-    it.planned(&format!("an upgrade from {version}"), line).await?;
+    it.planned("an upgrade from 0.6.0", line).await?;
     it.expect("pods howdah/version | wc -l", "3")?;
-    it.expect(rule, &before)?;
     it.expect("sql pooler-rw 'SELECT 1'", "1")?;
+    it.uninstall()
+}
+
+/// Follows docs/upgrade.md: the upgrade is refused unless all members are stopped for it.
+pub(super) async fn from_older_release(shell: &Shell) -> Result<()> {
+    let it = install_release(shell, "0.5.0", "bceb48d0")?;
+    it.expect("! change", "0.6.0 or later")?;
+    it.expect("! change --set image=howdah-test:17", "older than 0.6.0")?;
+    it.run("sql rw 'INSERT INTO t VALUES (1)'; change --set image=howdah-test:17,hibernate=true")?;
+    it.eventually("kubectl get statefulset $NAME -o jsonpath='{.status.replicas}'", "0").await?;
+    it.run("upgrade --set hibernate=false")?;
+    it.eventually("sql pooler-rw 'SELECT count(*) FROM t'", "1").await?;
     it.uninstall()
 }

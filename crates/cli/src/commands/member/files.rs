@@ -53,7 +53,7 @@ pub(super) struct NewMember {
 /// What a running member has told about its configuration.
 pub(super) enum Running {
     Common(Value),
-    /// With `--like`, or before version 0.5.0, only this section is copied.
+    /// With `--like`, only this section is copied.
     Backup(Option<Value>),
 }
 
