@@ -98,6 +98,15 @@ impl<E: Engine> Planning<'_, E> {
         Err(BackupError(format!("{what}; {} restores the earlier ones", self.accept_gap)))
     }
 
+    /// Such a backup is chosen only if no better one ends before the target.
+    fn refuse_if_pages_may_lack(&self, backup: &Backup) -> Result<()> {
+        if backup.flaw != Some(Flaw::MayLackPages) || self.request.from.is_some() {
+            return Ok(());
+        }
+        self.refuse_loss(&format!(
+        "each backup before this target, such as {}, is of an earlier version of Howdah, and may lack pages without any sign of it", backup.label))
+    }
+
     fn lacks(&self, file: &str) -> String {
         let remedy = match self.contents.log {
             Some(_) => " until the leader has sent it again (see `howdah doctor`)",
@@ -141,6 +150,7 @@ impl<E: Engine> Planning<'_, E> {
         let catalog = branch.catalog(self.contents);
         let path = branch.path.clone();
         let backup = choose_backup((&catalog, &path), self.request, from)?.clone();
+        self.refuse_if_pages_may_lack(&backup)?;
         let target = &self.request.target;
         let reach = catalog.reach(&path, backup.start);
         let size = path.segment_size;

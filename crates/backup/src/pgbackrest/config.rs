@@ -10,6 +10,7 @@ use howdah_pgdata::data::SideFile;
 use howdah_pki::Paths;
 
 use super::config_file;
+use super::info::COMPARES_CONTENTS;
 use crate::{BackupError, BackupOrder, Remote, Result, store_dir};
 
 type Options = Vec<(String, String)>;
@@ -92,13 +93,12 @@ impl Local {
             ("type".to_owned(), if order.full { "full" } else { "incr" }.to_owned()),
             ("annotation".to_owned(), format!("member={}", self.name)),
             ("pg1-database".to_owned(), order.database.to_owned()),
+            // pgBackRest finds unchanged files by their times on the primary, even if it copies them from a standby. The previous
+            // backup, or the interrupted one that it resumes, can then have an older copy than that time suggests, which only the WAL
+            // of that backup would repair. `delta` compares the contents instead.
+            ("delta".to_owned(), "y".to_owned()),
+            ("annotation".to_owned(), format!("{COMPARES_CONTENTS}=y")),
         ];
-        // pgBackRest finds unchanged files by their times on the primary, even if it copies them from a standby. The previous
-        // backup can then have an older copy than that time suggests, which only the WAL of that backup would repair.
-        // `delta` compares the contents instead.
-        if !order.full {
-            options.push(("delta".to_owned(), "y".to_owned()));
-        }
         if let Some(primary) = &order.primary {
             options.push(("backup-standby".to_owned(), "y".to_owned()));
             options.push(("pg2-database".to_owned(), order.database.to_owned()));

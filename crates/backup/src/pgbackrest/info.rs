@@ -22,6 +22,8 @@ const DEFAULT_SEGMENT_SIZE: u64 = 16 << 20;
 /// The keys of annotations. With the second, the errors of a backup concern only files that have no pages.
 pub(super) const FAILED_VERIFICATION: &str = "failed-verification";
 pub(super) const PAGES_ARE_INTACT: &str = "pages-are-intact";
+/// The key of the annotation of each backup that has kept no file merely because of its time.
+pub(super) const COMPARES_CONTENTS: &str = "compares-contents";
 /// The keys of annotations that list segments of the whole archive.
 pub(super) const DAMAGED_WAL: &str = "damaged-wal";
 pub(super) const MISSING_WAL: &str = "missing-wal";
@@ -133,6 +135,7 @@ impl Set {
                 Flaw::DamagedPages,
                 self.error == Some(true) && !self.annotation.contains_key(PAGES_ARE_INTACT),
             ),
+            (Flaw::MayLackPages, self.has_trusted_times()),
             (Flaw::FailedVerification, self.annotation.contains_key(FAILED_VERIFICATION)),
         ];
         let timeline = Timeline(u32::from_str_radix(self.archive.stop.get(..8)?, 16).ok()?);
@@ -153,6 +156,21 @@ impl Set {
             bytes: self.info.size,
             stored_bytes: self.info.repository.delta,
         })
+    }
+
+    /// Whether it may have files of an earlier or an interrupted backup only because their times were unchanged.
+    fn has_trusted_times(&self) -> bool {
+        !self.annotation.contains_key(COMPARES_CONTENTS)
+            && (self.kind != "full" || self.was_resumed())
+    }
+
+    /// A label is the local time of the start, or one second later. A resumed backup keeps the label of the first attempt.
+    fn was_resumed(&self) -> bool {
+        let Some(labelled) = time_in_label(&self.label) else { return true };
+        let ahead_s = labelled.as_second().saturating_sub_unsigned(self.timestamp.start);
+        // Zones differ by quarters of an hour, and those of `zone_for_label_after` are ahead by minutes.
+        let step_s = if ahead_s > 0 { 60 } else { 900 };
+        ahead_s.rem_euclid(step_s) > 1
     }
 
     /// pgBackRest does not report the size, but only one fits the position and the name of the first segment.
@@ -250,12 +268,16 @@ pub(super) fn last_change(json: &str) -> Option<WallTime> {
     Some(WallTime(seconds.saturating_mul(1000)))
 }
 
+/// The time in a label, as if it were in UTC.
+fn time_in_label(label: &str) -> Option<Timestamp> {
+    let time = DateTime::strptime("%Y%m%d-%H%M%S", label.rsplit('_').next()?.get(..15)?).ok()?;
+    Offset::UTC.to_timestamp(time).ok()
+}
+
 /// The value of `TZ` for a backup. A label is a local time, and pgBackRest refuses one that is earlier than the last.
 /// The zone is therefore UTC on all members, once that has caught up with the labels from other zones.
 pub(super) fn zone_for_label_after(previous: Option<&str>, now: Timestamp) -> String {
-    let time = previous.and_then(|label| label.rsplit('_').next()?.get(..15));
-    let time = time.and_then(|time| DateTime::strptime("%Y%m%d-%H%M%S", time).ok());
-    let time = time.and_then(|time| Offset::UTC.to_timestamp(time).ok());
+    let time = previous.and_then(time_in_label);
     let ahead_s = time.map_or(0, |time| time.as_second() - now.as_second());
     let minutes = u64::try_from(ahead_s).unwrap_or(0).div_ceil(60).min(24 * 60);
     format!("UTC-{}:{:02}", minutes / 60, minutes % 60)
@@ -276,6 +298,32 @@ mod tests {
             (Some("20300401-020000F_20300501-172959I"), "UTC-5:30"),
         ] {
             assert_eq!(zone_for_label_after(previous, now), zone);
+        }
+    }
+
+    #[test]
+    fn a_backup_of_an_earlier_version_may_lack_pages_if_it_has_kept_files() {
+        let start = "2030-05-01T12:00:00Z".parse::<Timestamp>().unwrap().as_second();
+        let flaw = |label: &str, annotation: &str| {
+            let set: Set = serde_json::from_value(serde_json::json!({
+            "label": label,
+            "type": if label.ends_with('F') { "full" } else { "incr" },
+            "archive": {"start": "000000010000000000000002", "stop": "000000010000000000000002"},
+            "lsn": {"start": "0/2000028", "stop": "0/2000100"},
+            "timestamp": {"start": start, "stop": start + 9},
+            "info": {"size": 1, "repository": {"delta": 1}},
+            "annotation": {annotation: "y"},
+        })).unwrap();
+            set.backup(&[label.to_owned()].into()).unwrap().flaw
+        };
+        for label in
+            ["20300501-120000F", "20300501-120001F", "20300501-173000F", "20300501-070000F"]
+        {
+            assert_eq!(flaw(label, "member"), None, "{label}");
+        }
+        for label in ["20300501-115953F", "20300501-115800F", "20300401-020000F_20300501-120000I"] {
+            assert_eq!(flaw(label, "member"), Some(Flaw::MayLackPages), "{label}");
+            assert_eq!(flaw(label, COMPARES_CONTENTS), None, "{label}");
         }
     }
 

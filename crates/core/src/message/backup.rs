@@ -49,6 +49,7 @@ impl Display for Flaw {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str(match self {
             Self::FailedVerification => "has failed a verification",
+            Self::MayLackPages => "may lack pages",
             Self::DamagedPages => "contains damaged pages",
             Self::Missing => "lacks its files",
         })
