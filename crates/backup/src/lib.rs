@@ -195,9 +195,3 @@ pub async fn remove_dir(path: &Path) -> Result<()> {
 pub fn timestamp(micros: u64) -> jiff::Timestamp {
     jiff::Timestamp::from_microsecond(micros.cast_signed()).unwrap_or(jiff::Timestamp::MAX)
 }
-
-/// Parses the time at the beginning of a text of PostgreSQL, which must use UTC.
-fn parse_time(text: &str) -> Option<jiff::Timestamp> {
-    let end = text.find(|c: char| c.is_ascii_alphabetic() || c == '+').unwrap_or(text.len());
-    format!("{}Z", text[..end].trim()).parse().ok()
-}

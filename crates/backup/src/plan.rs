@@ -2,6 +2,7 @@
 
 mod end;
 mod reader;
+mod sample;
 
 use std::ops::Range;
 
@@ -11,7 +12,7 @@ use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{RestorePlan, Target};
 use howdah_core::{Lsn, Position, Timeline, WallTime};
 pub use reader::Reader;
-pub(crate) use reader::Sample;
+pub(crate) use sample::Sample;
 
 use crate::branches::{Branch, Left};
 use crate::contents::Logged;
@@ -369,13 +370,20 @@ impl Plan {
     }
 
     pub fn for_log(&self) -> RestorePlan {
-        let last = Lsn(self.reach.end.0.saturating_sub(self.path.segment_size));
+        // The data is consistent only after the record that ends the backup.
+        let end_of_backup = Lsn(self.backup.stop.lsn.0.saturating_sub(1));
+        let must_reach = match self.target {
+            Target::Time(_) => self.end.last_timed.unwrap_or_default().max(end_of_backup),
+            Target::Lsn(lsn) => lsn,
+            Target::Name(_) => self.end.stop.unwrap_or_default(),
+            Target::Latest => Lsn(self.reach.end.0.saturating_sub(self.path.segment_size)),
+        };
         RestorePlan {
             target: self.target.clone(),
             backup: self.backup.label.clone(),
             timeline: self.path.timeline,
             needs_all_wal: false,
-            must_reach: if self.target == Target::Latest { last } else { Lsn(0) },
+            must_reach,
         }
     }
 }

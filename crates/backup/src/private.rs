@@ -9,6 +9,7 @@ use howdah_config::Config;
 use howdah_config::sections::backup::BackupConfig;
 use howdah_core::cluster::backup::BackupConflict;
 use howdah_core::cluster::settings::STANDBY_LIMITS;
+use howdah_core::text::shell_word;
 use howdah_core::{Position, Timeline};
 use howdah_os::volume::free_bytes;
 use howdah_pgdata::conf::settings::quote;
@@ -214,13 +215,8 @@ impl<'a> PrivateRestore<'a> {
 
     /// The shell commands that connect to the server, and that stop it. PostgreSQL's user can run them.
     pub fn commands(&self, root: &Path) -> [String; 2] {
-        let word =
-            |text: &str| match text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
-                true => text.to_owned(),
-                false => format!("'{}'", text.replace('\'', "'\\''")),
-            };
-        let path = |path: &Path| word(&path.to_string_lossy());
-        let user = word(&self.config.postgresql.authentication.superuser.username);
+        let path = |path: &Path| shell_word(&path.to_string_lossy());
+        let user = shell_word(&self.config.postgresql.authentication.superuser.username);
         let pg_ctl = self.install.bin_dir.join("pg_ctl");
         [
             format!("psql -h {} -p {PORT} -U {user} postgres", path(root)),

@@ -2,6 +2,7 @@
 //!
 //! Restores of the cluster, new members, drills and private servers differ only in their [`Room`] and their target.
 
+mod drops;
 mod feed;
 mod notes;
 mod room;
@@ -19,15 +20,17 @@ use howdah_pgdata::files;
 use howdah_pgdata::install::Install;
 use howdah_pgdata::wal::history;
 use howdah_postgres::actions::copy::until_nearly_full;
+use howdah_postgres::data_directory::after_restore;
 use howdah_postgres::data_directory::restored::{self, OfData, Recovery};
 use jiff::Timestamp;
 
 use crate::branches::Restored;
 use crate::progress::Meter;
-use crate::{BackupError, Engine, Result, create_dir, parse_time};
+use crate::{BackupError, Engine, Result, create_dir, timestamp};
 use feed::Feed;
 pub(crate) use feed::working_segments;
-pub(crate) use notes::stops_before;
+use notes::Notes;
+pub(crate) use notes::is_soon_after;
 pub(crate) use room::Room;
 pub(crate) use settings::{Settings, wal_sizes};
 
@@ -178,36 +181,39 @@ impl<E: Engine> Site<'_, E> {
             history::put_comment_history(&dir, route.path.timeline, timeline)?;
         }
         let mut feed = Feed::new(self, route, until, &dir)?;
-        let mut last_commit = None;
-        let on_line = |line: &str| {
-            let time = line.split_once("last completed transaction was at log time ");
-            last_commit = time.and_then(|(_, time)| parse_time(time)).or(last_commit);
-        };
+        let args = &settings.args(route.path);
         let how = Recovery {
             uses_archive: true,
             parameters: settings::parameters(route.path, until),
             settings: OfData::Nothing,
-            args: &settings.args(route.path),
+            args,
         };
         let result = tokio::select! {
-            result = restored::recover(self.install, &dir, how, on_line) => result,
+            result = restored::recover(self.install, &dir, how, |_| ()) => result,
             why = feed.run(room) => return Err(why),
         };
         if let Err(why) = result {
             let why = BackupError::from(why);
-            let Some(better) = settings.better(self.install, &dir, feed.limits(), &why).await
+            let Some(better) = settings.better(self.install, &dir, feed.notes().limits, &why).await
             else {
                 return Err(feed.failure().unwrap_or(why));
             };
             tracing::warn!(%why, "restoring the backup again, with the parameters that its WAL needs");
             return Ok(Err(better));
         }
-        let parent = match until {
-            Until::Consistent => None,
-            Until::Target(plan, timeline) => Some(parent(&dir, plan, timeline, feed.failure())?),
+        let notes = feed.notes();
+        let Until::Target(plan, timeline) = until else {
+            feed.clean_up(None).await?;
+            return Ok(Ok(Recovered { last_commit: None, settings }));
         };
-        feed.clean_up(parent.map(|entry| entry.end)).await?;
-        Ok(Ok(Recovered { last_commit, settings }))
+        let parent = parent(&dir, plan, timeline, feed.failure())?;
+        if plan.target != Target::Latest {
+            check_end(&notes, plan, parent.end)?;
+        }
+        feed.clean_up(Some(parent.end)).await?;
+        let running_drops = notes.drops.reversible(route.backup.stop.lsn);
+        after_restore::adjust(self.install, &dir, args, &running_drops).await?;
+        Ok(Ok(Recovered { last_commit: notes.last_commit.map(timestamp), settings }))
     }
 }
 
@@ -224,11 +230,36 @@ fn parent(
     let parent = history::read_history(dir, timeline)?.pop();
     let parent = parent
         .ok_or_else(|| BackupError(format!("the recovery has not begun timeline {timeline}")))?;
-    if parent.end < plan.must_reach {
+    if plan.target == Target::Latest && parent.end < plan.must_reach {
         return Err(BackupError(format!(
             "the recovery has ended at {}, but the archive has WAL up to {}; run `howdah backup verify`",
             parent.end, plan.must_reach
         )));
     }
     Ok(parent)
+}
+
+/// Fails unless a recovery that has ended at `end` has given the state at its target (rule R3).
+fn check_end(notes: &Notes, plan: &RestorePlan, end: Lsn) -> Result<()> {
+    let before = |record: Lsn| Lsn(record.0.saturating_sub(1));
+    if !notes.is_end(end) {
+        return Err(BackupError(format!(
+            "the recovery has ended at {end}, and not at its target; run `howdah backup verify`"
+        )));
+    }
+    if let Some(record) = notes.passed_at {
+        return Err(BackupError(format!(
+            "the leader's clock has passed this time twice; restore the first with --to-lsn {}, or the second with --to-lsn {}",
+            before(record),
+            plan.must_reach
+        )));
+    }
+    if let Some(record) = notes.drops.first_deletion_of_files() {
+        return Err(BackupError(format!(
+            "at this target, DROP DATABASE or DROP TABLESPACE had deleted files, but had not committed; restore to the moment \
+             before that with --to-lsn {}",
+            before(record)
+        )));
+    }
+    Ok(())
 }

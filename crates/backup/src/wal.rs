@@ -85,7 +85,7 @@ pub async fn fetch_for_rewind(
         }
         if redo.is_none() {
             let last_redo = move |last: &mut Option<Lsn>, record: Record| match record.meaning {
-                Meaning::Checkpoint { redo } if record.start < fork.lsn => *last = Some(redo),
+                Meaning::Checkpoint { redo, .. } if record.start < fork.lsn => *last = Some(redo),
                 _ => {}
             };
             // A later timeline can have its own version of the segment.

@@ -141,6 +141,10 @@ impl Tool {
         Self { stall_limit: Some(stall::Limit::Motionless(limit)), ..self }
     }
 
+    pub fn with_input(self, file: std::fs::File) -> Self {
+        Self { stdin: Some(file.into()), ..self }
+    }
+
     /// Sets the working directory.
     pub fn in_dir(mut self, dir: &Path) -> Self {
         self.dir = Some(dir.to_owned());

@@ -84,6 +84,16 @@ pub fn dropped_statistics_bytes(major: u32) -> usize {
     if major >= 18 { 16 } else { 12 }
 }
 
+/// `XLOG_DBASE_DROP`
+pub fn drop_database_record(major: u32) -> u8 {
+    if major >= 15 { 0x20 } else { 0x10 }
+}
+
+/// The flags of an image of a page in the WAL, of which one is set if it is compressed.
+pub fn compressed_image_flags(major: u32) -> u8 {
+    if major >= 15 { 0x1C } else { 0x02 }
+}
+
 /// Whether `pg_upgrade` carries over logical slots and the positions of subscriptions from this version.
 pub fn upgrades_logical_replication(major: u32) -> bool {
     major >= 17

@@ -11,6 +11,7 @@ mod proofs;
 mod quiet;
 mod restore;
 mod schedules;
+mod state_at_target;
 mod stores;
 mod tasks;
 mod two_stores;

@@ -7,18 +7,21 @@ use howdah_core::Lsn;
 use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::wal::WalPath;
 
-use super::reader::{Reader, Sample};
+use super::reader::Reader;
+use super::sample::Sample;
 use crate::{Engine, Result};
 
 /// At most this many consecutive segments are read to find a commit.
 const SEARCHED: u64 = 16;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct End {
     /// The number of the last segment that the recovery needs.
     pub segment: u64,
     /// The time and the position of the last commit that it replays; `None` if that was not found.
     pub last_commit: Option<(u64, Lsn)>,
+    /// See `Sample::last_timed`.
+    pub last_timed: Option<Lsn>,
     /// The record at which it stops, if the WAL reaches the target.
     pub stop: Option<Lsn>,
     /// The WAL is known to end before the target.
@@ -32,7 +35,7 @@ pub(super) async fn find(
     numbers: RangeInclusive<u64>,
 ) -> Result<End> {
     let (first, last) = numbers.clone().into_inner();
-    let mut end = End { segment: last, last_commit: None, stop: None, falls_short: false };
+    let mut end = End { segment: last, ..End::default() };
     match target {
         Target::Name(_) => return find_restore_point(reader, (path, target), numbers).await,
         Target::Latest => {}
@@ -40,38 +43,39 @@ pub(super) async fn find(
         Target::Time(_) => {
             let mut search = Search { reader, path, target, known: BTreeMap::new() };
             end.segment = search.bisect(first, last).await;
+            while let Some(corrected) = search.after_jump(end.segment, last).await {
+                end.segment = search.bisect(corrected, last).await;
+            }
             // The target can be before a damaged segment.
             let mut needed =
                 search.known.into_iter().take_while(|(number, _)| *number <= end.segment);
             needed.try_for_each(|(_, sample)| sample.map(drop))?;
         }
     }
-    let lowest = first.max(end.segment.saturating_sub(SEARCHED - 1));
+    // A recovery to a time ends with the last transaction before it, however far back that is.
+    let is_time = matches!(target, Target::Time(_));
+    let lowest = if is_time { first } else { first.max(end.segment.saturating_sub(SEARCHED - 1)) };
     let visit = |_, sample: Sample| {
+        end.last_timed = end.last_timed.or(sample.last_timed);
         (end.stop, end.last_commit) = (sample.stop.or(end.stop), sample.last_commit);
         if end.last_commit.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     reader.backwards((path, target), (lowest..=end.segment, 1), visit).await?;
     end.falls_short = match target {
         Target::Lsn(lsn) => lsn.0 / path.segment_size > last,
-        Target::Time(_) => {
-            end.stop.is_none()
-                && end.segment == last
-                && (end.last_commit.is_some() || lowest == first)
-        }
+        Target::Time(_) => end.stop.is_none(),
         Target::Name(_) | Target::Latest => false,
     };
     Ok(end)
 }
 
-/// A restore point is usually recent, so the search begins at the end. PostgreSQL stops at the first one with this name, so the
-/// last commit remains unknown.
+/// A restore point is usually recent, so the search begins at the end.
 async fn find_restore_point(
     reader: &Reader<'_, impl Engine>,
-    wanted: (&WalPath, &Target),
+    (path, target): (&WalPath, &Target),
     numbers: RangeInclusive<u64>,
 ) -> Result<End> {
-    let mut end = End { segment: *numbers.end(), last_commit: None, stop: None, falls_short: true };
+    let mut end = End { segment: *numbers.end(), falls_short: true, ..End::default() };
     let visit = |segment, sample: Sample| {
         if sample.stop.is_none() {
             return ControlFlow::Continue(());
@@ -79,8 +83,10 @@ async fn find_restore_point(
         end = End { segment, stop: sample.stop, falls_short: false, ..end };
         ControlFlow::Break(())
     };
-    reader.backwards(wanted, (numbers, reader.site.jobs), visit).await?;
-    Ok(end)
+    reader.backwards((path, target), (numbers.clone(), reader.site.jobs), visit).await?;
+    let Some(point) = end.stop else { return Ok(end) };
+    let at_point = Box::pin(find(reader, (path, &Target::Lsn(point)), numbers)).await?;
+    Ok(End { last_commit: at_point.last_commit, ..end })
 }
 
 /// Reads each segment at most once.
@@ -99,6 +105,23 @@ impl<E: Engine> Search<'_, E> {
         }
         let sample = self.known[&number].as_ref().ok()?;
         sample.has_times.then_some(sample.stop.is_some())
+    }
+
+    /// If the times at the end of this segment are long after the target: a later one that has a time before the target again.
+    async fn after_jump(&mut self, segment: u64, last: u64) -> Option<u64> {
+        for number in segment..=last.min(segment + SEARCHED) {
+            if self.passes(number).await.is_none() {
+                continue;
+            }
+            let sample = self.known[&number].as_ref().ok()?;
+            if number > segment && sample.last_timed.is_some() {
+                return Some(number);
+            }
+            if !sample.may_be_jump {
+                return None;
+            }
+        }
+        None
     }
 
     /// The first segment with a transaction that ends after the target; `high` if there is none.

@@ -1,6 +1,5 @@
 //! Reads single segments of the archive for the plan of a restore.
 
-use std::collections::BTreeMap;
 use std::ops::{ControlFlow, RangeInclusive};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -15,47 +14,9 @@ use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::wal::walscan::{Meaning, Record};
 use howdah_postgres::data_directory::stand_in;
 
-use crate::recovery::{Site, stops_before, working_segments};
+use super::sample::Sample;
+use crate::recovery::{Site, working_segments};
 use crate::{BackupError, Contents, Engine, Result, file_name, wal, work_dir};
-
-/// What a single segment says about a restore to a target.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Sample {
-    /// A transaction ends in it.
-    pub has_times: bool,
-    /// The record at which the recovery stops.
-    pub stop: Option<Lsn>,
-    /// The time and the position of the last commit before the target.
-    pub last_commit: Option<(u64, Lsn)>,
-    /// The lowest and the highest new page of each relation.
-    pub new_pages: BTreeMap<[u32; 3], (u32, u32)>,
-    pub records: u32,
-    pub used_bytes: u64,
-    pub fetch_time: Duration,
-}
-
-impl Sample {
-    fn add(&mut self, record: &Record, target: &Target, segment: Lsn) {
-        self.has_times |= matches!(record.meaning, Meaning::TransactionEnd { .. });
-        let is_named = matches!((&record.meaning, target),
-            (Meaning::RestorePoint { name }, Target::Name(wanted)) if wanted.as_bytes() == name);
-        if self.stop.is_some() || is_named || stops_before(target, record) {
-            self.stop.get_or_insert(record.start);
-            return;
-        }
-        (self.records, self.used_bytes) = (self.records + 1, record.start.bytes_since(segment));
-        match record.meaning {
-            Meaning::TransactionEnd { at_micros, is_commit: true, .. } => {
-                self.last_commit = Some((at_micros, record.start));
-            }
-            Meaning::NewPage { relation, block } => {
-                let (low, high) = self.new_pages.entry(relation).or_insert((block, block));
-                (*low, *high) = (block.min(*low), block.max(*high));
-            }
-            _ => {}
-        }
-    }
-}
 
 pub struct Reader<'a, E> {
     pub site: &'a Site<'a, E>,
@@ -122,9 +83,10 @@ impl<'a, E: Engine> Reader<'a, E> {
         target: &Target,
     ) -> Result<Sample> {
         let (file, fetch_time) = self.fetch(path, number).await?;
-        let sample = self.examine(path, number, target).await?;
+        let mut sample = self.examine(path, number, target).await?;
         files::remove_if_there(&file)?;
-        Ok(Sample { fetch_time, ..sample })
+        sample.fetch_time = fetch_time;
+        Ok(sample)
     }
 
     /// Visits these segments from the last one backwards, with the records that continue in the next one. `jobs` of them are

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::progress::Phase;
+use howdah_core::cluster::backup::{RestorePlan, Target};
 use howdah_core::{Lsn, Position};
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::files::{self, IoContext as _};
@@ -75,25 +75,31 @@ impl<'a, E: Engine> Feed<'a, E> {
         let requests =
             options.read_write(true).open_receiver(&request).context("open", &request)?;
         let answers = options.open_sender(&answer).context("open", &answer)?;
+        let wanted = match until {
+            Until::Target(RestorePlan { target: Target::Time(micros), .. }, _) => {
+                Some((*micros, route.backup.stop.lsn))
+            }
+            _ => None,
+        };
         Ok(Self {
             site,
             route,
             target: match until {
                 Until::Consistent => Target::Lsn(Lsn(route.backup.stop.lsn.0.saturating_sub(1))),
-                Until::Target(plan, _) => plan.target.clone(),
+                Until::Target(plan, _) => plan.end(),
             },
             keeps_wal: matches!(until, Until::Consistent),
             dir: dir.to_owned(),
             spool,
             requests: Some((requests, answers)),
-            notes: Mutex::default(),
+            notes: Mutex::new(Notes::new(wanted)),
             patches: Mutex::default(),
             failure: Mutex::default(),
         })
     }
 
-    pub fn limits(&self) -> [u32; 5] {
-        self.notes.lock().limits
+    pub fn notes(&self) -> Notes {
+        self.notes.lock().clone()
     }
 
     pub fn failure(&self) -> Option<BackupError> {
@@ -273,15 +279,8 @@ impl<'a, E: Engine> Feed<'a, E> {
 
     fn report(&self, at: Lsn) {
         let backup = self.route.backup;
-        let by_position = |end: Lsn| (at.bytes_since(backup.start), end.bytes_since(backup.start));
-        let (done, total) = match self.target {
-            Target::Time(micros) => {
-                let since_backup = |time: u64| time.saturating_sub(backup.ended_at.0 * 1000);
-                (since_backup(self.notes.lock().time.unwrap_or(0)), since_backup(micros))
-            }
-            Target::Lsn(lsn) => by_position(lsn),
-            Target::Name(_) | Target::Latest => by_position(self.route.archived_until),
-        };
+        let end = if let Target::Lsn(lsn) = self.target { lsn } else { self.route.archived_until };
+        let (done, total) = (at.bytes_since(backup.start), end.bytes_since(backup.start));
         self.site.meter.set(Phase::ReplayingWal, done as f64 * 100.0 / total.max(1) as f64);
     }
 

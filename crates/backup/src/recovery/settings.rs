@@ -109,19 +109,19 @@ async fn libraries(install: &Install, data_dir: &Path) -> String {
 pub(super) fn parameters(path: &WalPath, until: Until<'_>) -> BTreeMap<String, String> {
     let (action, target) = match until {
         Until::Consistent => ("shutdown", None),
-        Until::Target(plan, _) => ("promote", Some(&plan.target)),
+        Until::Target(plan, _) => ("promote", Some(plan.end())),
     };
     let inclusive = if matches!(target, Some(Target::Lsn(_))) { "off" } else { "on" };
     let target = match target {
         None => Some(("recovery_target", "immediate".to_owned())),
         Some(Target::Time(micros)) => {
-            Some(("recovery_target_time", timestamp(*micros).strftime("%F %T%.6f+00").to_string()))
+            Some(("recovery_target_time", timestamp(micros).strftime("%F %T%.6f+00").to_string()))
         }
         // If the target were inclusive, the first record that begins after it would be replayed, too.
         Some(Target::Lsn(lsn)) => {
             Some(("recovery_target_lsn", Lsn(lsn.0.saturating_add(1)).to_string()))
         }
-        Some(Target::Name(name)) => Some(("recovery_target_name", name.clone())),
+        Some(Target::Name(name)) => Some(("recovery_target_name", name)),
         Some(Target::Latest) => None,
     };
     let all = target.into_iter().chain([

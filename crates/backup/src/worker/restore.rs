@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use howdah_core::cluster::backup::{ArchiveProgress, RestorePlan, Run, StoreTask};
+use howdah_core::cluster::backup::{ArchiveProgress, RestorePlan, Run, StoreTask, Target};
 use howdah_core::member::host::HostEvent;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
 use howdah_core::text::Diagnostic;
@@ -81,7 +81,7 @@ impl Worker {
         let state = self.node.state();
         let received = self.own_archive(&state).map(|archive| state.archived_in(archive).lsn);
         let planned = Some(plan.must_reach)
-            .filter(|lsn| lsn.0 > 0)
+            .filter(|lsn| lsn.0 > 0 && plan.target == Target::Latest)
             .map(|last| Lsn(last.0 + path.segment_size));
         // For another target, the position only serves for the progress, and to explain a failure.
         let archived_until =

@@ -253,13 +253,6 @@ impl Worker {
         drop(reader);
         let superuser = &self.node.config.postgresql.authentication.superuser.username;
         let drilled = Box::pin(drill::run(site, (&plan, &forecast), superuser)).await?;
-        // Earlier commits are in the files of the backup.
-        let expected = forecast
-            .last_commit
-            .filter(|time| time.as_millisecond().unsigned_abs() > plan.backup.ended_at.0);
-        if let Some(commit) = expected.filter(|_| drilled.last_commit < expected) {
-            return Err(BackupError(format!("the restored data lacks the commit at {commit}")));
-        }
         Ok(Done::Drilled {
             label: plan.backup.label.clone(),
             last_commit: drilled

@@ -64,7 +64,8 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
         )?;
         (request.from_backup, request.store) = (view.backup, view.store.unwrap_or_default());
     }
-    let Some(task) = client.restore(request).await?.into_inner().task else {
+    let begun = client.restore(request).await?.into_inner();
+    let Some(task) = begun.task else {
         let text = || {
             "the restore is cancelled; the members continue with their present data\n".to_owned()
         };
@@ -73,7 +74,15 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
     };
     let task = until_ended(global, task).await?;
     let opened = if task.done && !args.discard { until_writable(global).await } else { Ok(()) };
+    // A recovery that ends elsewhere than its plan fails. One to the latest commit can find further WAL.
+    let last_commit = begun
+        .plan
+        .map(|plan| plan.last_commit)
+        .filter(|time| task.done && !args.latest && !time.is_empty());
     let code = report(global, task)?;
+    if let Some(time) = last_commit.filter(|_| global.output == Format::Table) {
+        output::print(&format!("The last restored commit is from {time}.\n"))?;
+    }
     opened.map(|()| code)
 }
 

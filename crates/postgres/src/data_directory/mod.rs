@@ -1,5 +1,6 @@
 //! The data directory, and the identity file beside it.
 
+pub mod after_restore;
 pub(crate) mod oldest_wal;
 pub mod restored;
 pub mod stand_in;

@@ -13,6 +13,7 @@ pub(crate) mod replication;
 mod server;
 mod settings;
 pub mod statistics;
+mod subscriptions;
 pub(crate) mod tls_files;
 mod unlogged;
 mod volumes;

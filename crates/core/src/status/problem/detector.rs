@@ -27,6 +27,7 @@ pub enum Detector {
     LogicalSlot,
     PermanentSlot,
     SlotDefinition,
+    Subscriptions,
     NotArchived,
     Permissions,
     OldData,

@@ -82,6 +82,11 @@ pub enum Problem {
         retained_mb: u64,
     },
     SlotLost(String),
+    SubscriptionDisabled {
+        /// As an identifier of SQL.
+        subscription: String,
+        database: String,
+    },
     PermanentSlotMissing {
         slot: String,
         /// Why it cannot be created; `None` if it was lost in a change of leader.

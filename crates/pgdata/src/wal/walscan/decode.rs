@@ -1,5 +1,5 @@
 //! Decodes the few kinds of records that matter for a restore. Their layouts are those of PostgreSQL's `xact.h`,
-//! `pg_control.h`, `tablespace.h` and `xlogrecord.h`.
+//! `pg_control.h`, `dbcommands_xlog.h`, `tablespace.h`, `heapam_xlog.h` and `xlogrecord.h`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -7,16 +7,19 @@ use std::path::PathBuf;
 
 use howdah_core::Lsn;
 
-use super::page::u32_at;
 use super::record::HEADER;
 
 const XLOG: u8 = 0;
 const TRANSACTION: u8 = 1;
+const DATABASE: u8 = 4;
 const TABLESPACE: u8 = 5;
+const HEAP: u8 = 10;
+/// The tablespace of the catalogs that all databases share.
+const GLOBAL: u32 = 1664;
 /// From 1970 to 2000, where PostgreSQL's times begin.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
-/// The header of a block reference without an image: id, flags, length, relation and block.
-const BLOCK_REFERENCE: usize = 20;
+/// The longest header of a block reference: id, flags, length, the header of an image, relation and block.
+const BLOCK_REFERENCE: usize = 27;
 /// A commit can list any number of subtransactions and files.
 const MAX_DATA: usize = 16 << 20;
 
@@ -31,11 +34,18 @@ pub enum Meaning {
         prepared: Option<u32>,
     },
     Prepare {
-        xid: u32,
+        at_micros: u64,
     },
     Checkpoint {
         redo: Lsn,
+        /// No transaction continues after it, except prepared ones.
+        is_shutdown: bool,
     },
+    /// A row of a shared catalog is deleted. `DROP DATABASE` does this right after it has marked the database as invalid, which no rollback
+    /// undoes.
+    DeleteShared,
+    /// The files of a database, or the directory of a tablespace, are deleted before the transaction has committed.
+    DropFiles,
     /// A promotion, which begins a timeline.
     EndOfRecovery {
         at_micros: u64,
@@ -73,18 +83,28 @@ pub(super) fn wanted_bytes(header: &[u8; HEADER]) -> usize {
 pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<Meaning> {
     let info = header[16] & 0xF0;
     let mut rest = Bytes(data);
-    if ![XLOG, TRANSACTION, TABLESPACE].contains(&header[17]) {
-        return new_page(rest);
+    match (header[17], info) {
+        (DATABASE, _) if info == crate::versions::drop_database_record(major) => {
+            return Some(Meaning::DropFiles);
+        }
+        (TABLESPACE, 0x10) => return Some(Meaning::DropFiles),
+        (HEAP, 0x10) => {
+            return (first_tablespace(rest, major)? == GLOBAL).then_some(Meaning::DeleteShared);
+        }
+        (XLOG | TRANSACTION | TABLESPACE, _) => {}
+        _ => return new_page(rest),
     }
     rest.skip_to_main_data()?;
     Some(match (header[17], info) {
-        (XLOG, 0x00 | 0x10) => Meaning::Checkpoint { redo: Lsn(rest.u64()?) },
+        (XLOG, 0x00 | 0x10) => {
+            Meaning::Checkpoint { redo: Lsn(rest.u64()?), is_shutdown: info == 0x00 }
+        }
         (XLOG, 0x90) => Meaning::EndOfRecovery { at_micros: rest.time()? },
         (XLOG, 0x60) => {
             Meaning::Limits([rest.u32()?, rest.u32()?, rest.u32()?, rest.u32()?, rest.u32()?])
         }
         (XLOG, 0x70) => Meaning::RestorePoint { name: rest.skip(8)?.text().to_vec() },
-        (TRANSACTION, 0x10 | 0x90) => Meaning::Prepare { xid: u32_at(header, 4) },
+        (TRANSACTION, 0x10 | 0x90) => Meaning::Prepare { at_micros: rest.skip(16)?.time()? },
         (TRANSACTION, _) if [0x00, 0x20, 0x30, 0x40].contains(&(info & 0x70)) => {
             Meaning::TransactionEnd {
                 at_micros: rest.time()?,
@@ -109,6 +129,19 @@ fn new_page(mut rest: Bytes<'_>) -> Option<Meaning> {
     let relation = [rest.u32()?, rest.u32()?, rest.u32()?];
     let block = rest.u32()?;
     (flags & !HAS_DATA == WILL_INIT).then_some(Meaning::NewPage { relation, block })
+}
+
+/// That of the record's first block.
+fn first_tablespace(mut rest: Bytes<'_>, major: u32) -> Option<u32> {
+    const HAS_IMAGE: u8 = 0x10;
+    const HAS_HOLE: u8 = 0x01;
+    let [0, flags, _, _] = rest.take()? else { return None };
+    if flags & HAS_IMAGE != 0 {
+        let [.., image] = rest.take::<5>()?;
+        let is_compressed = image & crate::versions::compressed_image_flags(major) != 0;
+        rest.skip(if is_compressed && image & HAS_HOLE != 0 { 2 } else { 0 })?;
+    }
+    rest.u32()
 }
 
 /// The id follows several optional lists.

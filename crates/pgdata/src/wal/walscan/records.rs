@@ -31,10 +31,24 @@ pub struct Record {
     pub start: Lsn,
     /// Where the next record may start.
     pub end: Lsn,
+    /// The transaction that has written it, or 0.
+    pub xid: u32,
     pub meaning: Meaning,
     /// For `CreateTablespace`, the changes after which its replay uses the existing link in `pg_tblspc`, instead of the
     /// location. Without them, it would write to the files of the server that uses this location now.
     pub patches: Vec<Patch>,
+}
+
+impl Record {
+    /// When its transaction has ended or was prepared, in microseconds since 1970.
+    pub fn time(&self) -> Option<u64> {
+        match self.meaning {
+            Meaning::TransactionEnd { at_micros, .. } | Meaning::Prepare { at_micros } => {
+                Some(at_micros)
+            }
+            _ => None,
+        }
+    }
 }
 
 /// Why the reading has ended.
@@ -136,7 +150,9 @@ impl WalScan<'_> {
                 }
                 _ => Vec::new(),
             };
-            if visit(Record { start: Lsn(start), end: Lsn(end), meaning, patches }).is_break() {
+            let xid = super::page::u32_at(&header, 4);
+            if visit(Record { start: Lsn(start), end: Lsn(end), xid, meaning, patches }).is_break()
+            {
                 return Ok(Halt::ByVisitor);
             }
         }

@@ -151,11 +151,22 @@ pub struct RestorePlan {
     pub backup: String,
     /// The timeline whose history the recovery follows.
     pub timeline: Timeline,
-    /// The recovery must at least get to the segment that begins here.
+    /// The recovery replays the records that begin up to here, and no later one. For `Target::Latest`, it must at least get to the
+    /// segment that begins here. Version 0.6.0 leaves it at 0 for the other targets.
     pub must_reach: Lsn,
     /// The restore fails unless it replays all WAL that a store has received.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_all_wal: bool,
+}
+
+impl RestorePlan {
+    /// What the recovery gets as its target, so that it ends where the plan has said.
+    pub fn end(&self) -> Target {
+        if self.target == Target::Latest || self.must_reach == Lsn(0) {
+            return self.target.clone();
+        }
+        Target::Lsn(self.must_reach)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -38,6 +38,14 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "the replication slot {name} retained too much WAL and was given up, so its consumer may need a full copy",
             "start the member or program that uses it"
         }
+        /// See [Subscriptions](restore.md#subscriptions).
+        SubscriptionDisabled = "subscription_disabled", Warning, [PerCluster],
+        Problem::SubscriptionDisabled { subscription, database } => {
+            "a restore has disabled the subscription {subscription} in the database {database}",
+            "its publisher does not send the rows again that it has sent since the target, and another cluster may still use its \
+             slot; create it again with a new slot and a new copy of its tables, or run `ALTER SUBSCRIPTION {subscription} ENABLE` there \
+             if neither applies"
+        }
         SlotNotCreated = "slot_not_created", Error, [PerCluster],
         Problem::PermanentSlotMissing { slot: name, cause: Some(cause) } => {
             "cannot create the permanent slot {name} ({cause})",
