@@ -25,6 +25,8 @@ use crate::{BackupError, Engine, Result, create_dir, file_name, store};
 /// A store that has the segment in which the candidate's WAL ends.
 struct Source<'a> {
     engine: PgBackRest,
+    /// The other store, if the log says that it has received more.
+    ahead: Option<PgBackRest>,
     path: WalPath,
     data_dir: &'a Path,
     /// Where its segments arrive.
@@ -90,9 +92,11 @@ async fn first_to_answer<'a>(
     let mut answers = FuturesUnordered::new();
     let mut outcome = Ok(());
     for (config, archive, path) in &stores {
+        let ahead = stores.iter().find(|(_, other, _)| other.next.lsn > archive.next.lsn);
         answers.push(Source::open(
             node,
             (config, archive, path),
+            ahead.map(|(config, archive, _)| (*config, archive)),
             fetch_wal::directory(postgres),
             fetch,
         ));
@@ -115,15 +119,25 @@ impl<'a> Source<'a> {
     async fn open(
         node: &'a NodeHandle,
         (config, archive, path): (&BackupConfig, &Archive, &WalPath),
+        ahead: Option<(&BackupConfig, &Archive)>,
         parent: PathBuf,
         fetch: &Fetch,
     ) -> Result<Option<Self>> {
-        let limit = fetch.silence_limit(&node.state(), archive);
-        let engine = store::engine(node, config, 0)?.with_stall_limit(limit);
+        let engine_of = |(config, archive)| {
+            let limit = fetch.silence_limit(&node.state(), archive);
+            store::engine(node, config, 0).map(|engine| engine.with_stall_limit(limit))
+        };
+        let (engine, ahead) = (engine_of((config, archive))?, ahead.map(engine_of).transpose()?);
         let dir = parent.join(config.name.as_str());
         create_dir(&dir)?;
-        let source =
-            Self { engine, path: path.clone(), data_dir: node.data_dir(), dir, jobs: config.jobs };
+        let source = Self {
+            engine,
+            ahead,
+            path: path.clone(),
+            data_dir: node.data_dir(),
+            dir,
+            jobs: config.jobs,
+        };
         Ok(source.fetch(path.segment(fetch.from.lsn)).await?.then_some(source))
     }
 
@@ -131,7 +145,7 @@ impl<'a> Source<'a> {
         file_name(segment, self.path.segment_size)
     }
 
-    /// Returns whether the store has the segment.
+    /// Returns whether a store has the segment. Where this store ends, the other one continues.
     async fn fetch(&self, segment: Position) -> Result<bool> {
         // A full volume would keep the server from starting again.
         let needed = working_segments(self.jobs) * self.path.segment_size;
@@ -139,7 +153,14 @@ impl<'a> Source<'a> {
             return Err(BackupError("pg_wal has no room for it; enlarge the volume".to_owned()));
         }
         let name = self.name(segment);
-        self.engine.fetch(self.data_dir, &name, &self.dir.join(&name)).await
+        let file = self.dir.join(&name);
+        let found = self.engine.fetch(self.data_dir, &name, &file).await;
+        match &self.ahead {
+            Some(other) if !matches!(found, Ok(true)) => {
+                other.fetch(self.data_dir, &name, &file).await
+            }
+            _ => found,
+        }
     }
 
     /// Fetches the segments after the one that contains `lsn`. Returns the end of the last one, and why there is no further one.
