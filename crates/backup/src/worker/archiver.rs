@@ -198,7 +198,7 @@ impl Worker {
         };
         let push = |segment: Position| async move {
             let Some(file) = self.outgoing(segment, path).await? else { return Ok(None) };
-            self.engine()?.push(&file.path).await.map(|()| Some(segment))
+            self.push_segment(&file, segment, path).await.map(|()| Some(segment))
         };
         // Each process waits for the store for a part of its time. The server on another member admits only one.
         let is_remote = self.config.host().is_some_and(|host| *host != self.node.me);

@@ -5,7 +5,7 @@ use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::safety_rules::safety_rules;
 
 use super::Worker;
-use crate::{Contents, Engine, Result, file_name};
+use crate::{Contents, Result, file_name};
 
 impl Worker {
     /// Returns whether a file was missing.
@@ -46,7 +46,7 @@ impl Worker {
                 break;
             }
             let Some(file) = self.outgoing(segment, path).await? else { break };
-            self.engine()?.push(&file.path).await?;
+            self.push_segment(&file, segment, path).await?;
             sent.push(segment);
         }
         if let Some(first) = sent.first().map(|segment| file_name(*segment, path.segment_size)) {

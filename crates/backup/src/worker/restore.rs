@@ -119,7 +119,7 @@ impl Worker {
             let Some(file) = file else {
                 return Ok(());
             };
-            self.engine()?.push(&file.path).await?;
+            self.push_segment(&file, segment, &path).await?;
             self.advance(run.epoch, archive.next, path.after(segment), ArchiveProgress::ByLeader)
                 .await?;
         }

@@ -1,8 +1,10 @@
 //! Finds the segments and the history files that a store needs.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read as _;
 use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{Archive, ArchiveProgress, BackupCommand};
@@ -10,10 +12,11 @@ use howdah_core::{Epoch, Position, Timeline};
 use howdah_node::clock;
 use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::wal::history;
+use howdah_pgdata::wal::walscan::{Meaning, Record};
 
 use super::{Worker, propose};
 use crate::branches::Restored;
-use crate::{Engine, Result, Scope, create_dir, file_name, store, store_dir};
+use crate::{Engine, Result, Scope, create_dir, file_name, store, store_dir, wal};
 
 /// The offset of `xlp_pageaddr` in the header of a page.
 const PAGE_ADDRESS: u64 = 8;
@@ -85,6 +88,64 @@ impl Worker {
         Ok(found.unwrap_or(false).then_some(file))
     }
 
+    /// Stores a segment. One that another member has stored with the same records counts, too.
+    pub(super) async fn push_segment(
+        &self,
+        file: &Outgoing,
+        segment: Position,
+        path: &WalPath,
+    ) -> Result<()> {
+        let Err(why) = self.engine()?.push(&file.path).await else { return Ok(()) };
+        match self.has_same_records(&file.path, segment, path).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(why),
+        }
+    }
+
+    /// A standby has a complete segment as soon as it has the record that ends it. The rest of its file can still have old bytes.
+    async fn has_same_records(
+        &self,
+        own: &Path,
+        segment: Position,
+        path: &WalPath,
+    ) -> Result<bool> {
+        let Some(used_bytes) = self.bytes_before_switch(own, segment, path).await? else {
+            return Ok(false);
+        };
+        let name = file_name(segment, path.segment_size);
+        let stored = self.scratch_file(&name)?;
+        wal::fetch(&self.engine()?, self.node.data_dir(), &name, &stored.path).await?;
+        if self.bytes_before_switch(&stored.path, segment, path).await? != Some(used_bytes) {
+            return Ok(false);
+        }
+        let files = [own.to_owned(), stored.path.clone()];
+        let compare = move || {
+            let [own, stored] = files.map(|file| {
+                let mut bytes = Vec::new();
+                let read = File::open(&file)
+                    .and_then(|file| file.take(used_bytes).read_to_end(&mut bytes));
+                read.map(|_| bytes).context("read", &file)
+            });
+            Ok(own? == stored?)
+        };
+        howdah_os::spawn_blocking(compare).await?
+    }
+
+    async fn bytes_before_switch(
+        &self,
+        file: &Path,
+        segment: Position,
+        path: &WalPath,
+    ) -> Result<Option<u64>> {
+        let note = move |found: &mut Option<u64>, record: Record| {
+            if record.meaning == Meaning::Switch {
+                *found = Some(record.start.bytes_since(segment.lsn));
+            }
+        };
+        let dir = file.parent().unwrap_or(file);
+        wal::fold((dir, path), (segment, self.postgres.install().major), None, note).await
+    }
+
     async fn copy_of(&self, original: PathBuf, name: &str) -> Result<Outgoing> {
         let file = self.scratch_file(name)?;
         let copy =
@@ -101,8 +162,7 @@ impl Worker {
         let file = self.node.data_dir().join("pg_wal").join(file_name(segment, path.segment_size));
         let check = move || {
             let mut address = [0; 8];
-            match std::fs::File::open(&file)
-                .and_then(|file| file.read_exact_at(&mut address, PAGE_ADDRESS))
+            match File::open(&file).and_then(|file| file.read_exact_at(&mut address, PAGE_ADDRESS))
             {
                 Err(why) if why.kind() == std::io::ErrorKind::NotFound => return Ok(None),
                 result => result.context("read", &file)?,

@@ -11,7 +11,7 @@ use howdah_pgdata::data::swap;
 use tokio::time::sleep;
 
 use super::{TICK, Worker};
-use crate::{Engine, Result, scripts, store};
+use crate::{Result, scripts, store};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The published free space changes in these steps.
@@ -112,7 +112,7 @@ impl Worker {
             return Ok(());
         }
         let Some(file) = self.outgoing(segment, &path).await? else { return Ok(()) };
-        self.engine()?.push(&file.path).await?;
+        self.push_segment(&file, segment, &path).await?;
         self.advance(state.epoch(), segment, next, ArchiveProgress::LeaderLacks).await
     }
 }

@@ -46,6 +46,8 @@ pub enum Meaning {
     DeleteShared,
     /// The files of a database, or the directory of a tablespace, are deleted before the transaction has committed.
     DropFiles,
+    /// The rest of the segment is unused.
+    Switch,
     /// A promotion, which begins a timeline.
     EndOfRecovery {
         at_micros: u64,
@@ -87,6 +89,7 @@ pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<M
         (DATABASE, _) if info == crate::versions::drop_database_record(major) => {
             return Some(Meaning::DropFiles);
         }
+        (XLOG, 0x40) => return Some(Meaning::Switch),
         (TABLESPACE, 0x10) => return Some(Meaning::DropFiles),
         (HEAP, 0x10) => {
             return (first_tablespace(rest, major)? == GLOBAL).then_some(Meaning::DeleteShared);
