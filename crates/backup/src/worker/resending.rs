@@ -12,19 +12,22 @@ impl Worker {
     pub(super) async fn resend_histories(&self, contents: &Contents) -> Result<bool> {
         let Some((archive, path)) = self.archive_of(&self.node.state()) else { return Ok(false) };
         let newest = contents.lost_history().unwrap_or_else(|| contents.newest_timeline());
-        let mut needed = path
+        let needed = path
             .timelines()
             .filter(|timeline| (archive.first_timeline..=newest).contains(timeline));
-        if needed.all(|timeline| contents.has_history(timeline))
-            || !safety_rules().store_matches_log
-        {
+        let missing = needed.filter(|timeline| !contents.has_history(*timeline)).max();
+        let Some(missing) = missing.filter(|_| safety_rules().store_matches_log) else {
             return Ok(false);
-        }
+        };
         self.push_histories((&archive, &path), newest, &mut None).await?;
-        tracing::warn!(
-            store = self.config.destination,
-            "the store had lost history files; stored them again"
-        );
+        // pgBackRest's expiry removes those from before the oldest backup.
+        let oldest = contents.catalog.backups.iter().map(|backup| backup.stop.timeline).min();
+        if Some(missing) >= oldest {
+            tracing::warn!(
+                store = self.config.destination,
+                "the store had lost history files; stored them again"
+            );
+        }
         Ok(true)
     }
 
