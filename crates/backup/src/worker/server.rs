@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use howdah_core::MemberName;
 use howdah_core::cluster::backup::StoreTask;
 use howdah_core::status::ClusterView;
+use howdah_pki::files::stamps;
 use howdah_rpc::access::Access;
 use tokio::time::sleep;
 
@@ -37,6 +38,7 @@ impl Worker {
             };
             tokio::select! {
                 () = self.node.until(|view| (wanted(view).as_ref() != Some(&served)).then_some(())) => {}
+                () = self.until_program_is_replaced() => tracing::info!("pgBackRest was replaced; restarting its server"),
                 why = server => {
                     if std::mem::replace(&mut last_failure, why.0) != last_failure {
                         tracing::warn!(why = last_failure, "cannot serve backups to other members");
@@ -44,6 +46,22 @@ impl Worker {
                     sleep(TICK).await;
                 }
             }
+        }
+    }
+
+    /// pgBackRest refuses a client of another version. A backup that is running keeps the processes that it has.
+    async fn until_program_is_replaced(&self) {
+        let stamp = || {
+            let program = self.config.program.clone();
+            howdah_os::spawn_blocking(move || {
+                // A name without a directory is searched in `PATH`. Joining leaves an absolute path as it is.
+                let dirs = std::env::var_os("PATH").unwrap_or_default();
+                stamps(std::env::split_paths(&dirs).map(|dir| dir.join(&program)))
+            })
+        };
+        let at_start = stamp().await.ok();
+        while self.node.state().backups.running.is_some() || stamp().await.ok() == at_start {
+            sleep(TICK * 5).await;
         }
     }
 
