@@ -85,5 +85,6 @@ pub struct ImportArgs {
 
 fn assignment(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("write a key, an equals sign and a value")?;
-    Ok((key.trim().to_owned(), value.trim().to_owned()))
+    // A space at the end can matter, as in `log_line_prefix`.
+    Ok((key.trim().to_owned(), value.trim_start().to_owned()))
 }

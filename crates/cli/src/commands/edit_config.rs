@@ -52,13 +52,13 @@ pub(super) async fn run(global: &Global, args: &EditConfigArgs) -> Result<u8, Fa
 
 /// A parameter's value is text, as in `postgresql.conf`. Other keys can have a list or a section in YAML.
 fn value(key: &str, text: &str) -> Result<Value, Failure> {
-    match text {
+    match text.trim_end() {
         "null" => Ok(Value::Null),
         _ if key.contains("postgresql.parameters.") => Ok(json!(conf_syntax::value(text))),
-        _ if text.starts_with(['[', '{']) => {
+        text if text.starts_with(['[', '{']) => {
             from_yaml(Path::new(key), text).map_err(|why| Failure::Usage(why.to_string()))
         }
-        _ => Ok(json!(text)),
+        text => Ok(json!(text)),
     }
 }
 

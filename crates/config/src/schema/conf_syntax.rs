@@ -209,6 +209,8 @@ mod tests {
             ("'a' && 'b'", "'a' && 'b'"),
             ("a#b", "a#b"),
             ("%m # ", "%m # "),
+            ("%m [%p] ", "%m [%p] "),
+            ("4MB ", "4MB"),
         ] {
             assert_eq!(value(text), meaning, "{text}");
         }
