@@ -124,8 +124,9 @@ fn assignment(text: &str) -> Option<(String, Option<String>, &str)> {
         rest = after;
     }
     if LISTS_OF_IDENTIFIERS.contains(&name.as_str()) {
-        // A single string is taken for the whole list, as in postgresql.conf.
-        if items.len() > 1 || !is_string {
+        // A single string with commas is taken for the whole list, as in postgresql.conf.
+        let is_whole_list = matches!(&items[..], [one] if is_string && (one.is_empty() || one.contains([',', '"'])));
+        if !is_whole_list {
             items = items.into_iter().map(as_identifier).collect();
         }
     } else if items.len() > 1 && !OTHER_LISTS.contains(&name.as_str()) && !name.contains('.') {
