@@ -52,6 +52,8 @@ pub(super) struct Feed<'a, E> {
     requests: Option<(pipe::Receiver, pipe::Sender)>,
     notes: Mutex<Notes>,
     patches: Mutex<Vec<Patch>>,
+    /// See [`Self::link_for_ancestors`].
+    links: Mutex<Vec<PathBuf>>,
     /// Why the WAL has ended before the end of the archive.
     failure: Mutex<Option<String>>,
 }
@@ -94,6 +96,7 @@ impl<'a, E: Engine> Feed<'a, E> {
             requests: Some((requests, answers)),
             notes: Mutex::new(Notes::new(wanted)),
             patches: Mutex::default(),
+            links: Mutex::default(),
             failure: Mutex::default(),
         })
     }
@@ -242,6 +245,7 @@ impl<'a, E: Engine> Feed<'a, E> {
                     let file = self.spool.join(self.name(segment));
                     std::fs::rename(&file, wal_dir.join(self.name(segment)))
                         .context("rename", &file)?;
+                    self.link_for_ancestors(segment)?;
                     given.push_back(segment);
                 }
                 has_begun |= wanted == first;
@@ -251,6 +255,21 @@ impl<'a, E: Engine> Feed<'a, E> {
                 }
             }
             answers.write_all(b"\n").await.context("write", &self.spool)?;
+        }
+        Ok(())
+    }
+
+    /// A timeline begins with a copy of the segment in which its parent has ended. If the recovery ends before that fork point,
+    /// PostgreSQL reads the prepared transactions from the parent's file.
+    fn link_for_ancestors(&self, segment: Position) -> Result<()> {
+        let path = self.route.path;
+        let file =
+            |timeline| self.dir.join("pg_wal").join(self.name(Position { timeline, ..segment }));
+        for fork in path.ancestors.iter().filter(|fork| path.segment_start(fork.end) == segment.lsn)
+        {
+            let link = file(fork.timeline);
+            std::fs::hard_link(file(segment.timeline), &link).context("create", &link)?;
+            self.links.lock().push(link);
         }
         Ok(())
     }
@@ -289,6 +308,9 @@ impl<'a, E: Engine> Feed<'a, E> {
     pub async fn clean_up(self, fork: Option<Lsn>) -> Result<()> {
         let path = self.route.path;
         let wal_dir = self.dir.join("pg_wal");
+        for link in self.links.into_inner() {
+            files::remove_if_there(&link)?;
+        }
         let patches = self.patches.into_inner();
         for file in entries(&wal_dir)? {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
