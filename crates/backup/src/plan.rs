@@ -157,7 +157,7 @@ impl<E: Engine> Planning<'_, E> {
         let size = path.segment_size;
         let first = backup.start.0 / size;
         let numbers = first..=(reach.end.0 / size).saturating_sub(1).max(first);
-        let end = end::find(self.reader, (&path, target), numbers).await?;
+        let end = end::find(self.reader, (&path, target), numbers, backup.ended_at).await?;
         let damaged = first_damaged(&catalog, &path, &backup);
         Ok(Plan {
             target: target.clone(),

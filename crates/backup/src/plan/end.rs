@@ -1,11 +1,11 @@
 //! Finds the place in the archived WAL at which a recovery will end.
 
 use std::collections::BTreeMap;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 
-use howdah_core::Lsn;
 use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::wal::WalPath;
+use howdah_core::{Lsn, WallTime};
 
 use super::reader::Reader;
 use super::sample::Sample;
@@ -33,17 +33,21 @@ pub(super) async fn find(
     reader: &Reader<'_, impl Engine>,
     (path, target): (&WalPath, &Target),
     numbers: RangeInclusive<u64>,
+    backup_ended: WallTime,
 ) -> Result<End> {
     let (first, last) = numbers.clone().into_inner();
     let mut end = End { segment: last, ..End::default() };
     match target {
-        Target::Name(_) => return find_restore_point(reader, (path, target), numbers).await,
+        Target::Name(_) => {
+            return find_restore_point(reader, (path, target), numbers, backup_ended).await;
+        }
         Target::Latest => {}
         Target::Lsn(lsn) => end.segment = (lsn.0 / path.segment_size).clamp(first, last),
-        Target::Time(_) => {
+        Target::Time(micros) => {
             let mut search = Search { reader, path, target, known: BTreeMap::new() };
             end.segment = search.bisect(first, last).await;
-            while let Some(corrected) = search.after_jump(end.segment, last).await {
+            let times = backup_ended.0.saturating_mul(1000)..*micros;
+            while let Some(corrected) = search.after_jump(end.segment..=last, &times).await {
                 end.segment = search.bisect(corrected, last).await;
             }
             // The target can be before a damaged segment.
@@ -74,6 +78,7 @@ async fn find_restore_point(
     reader: &Reader<'_, impl Engine>,
     (path, target): (&WalPath, &Target),
     numbers: RangeInclusive<u64>,
+    backup_ended: WallTime,
 ) -> Result<End> {
     let mut end = End { segment: *numbers.end(), falls_short: true, ..End::default() };
     let visit = |segment, sample: Sample| {
@@ -85,7 +90,8 @@ async fn find_restore_point(
     };
     reader.backwards((path, target), (numbers.clone(), reader.site.jobs), visit).await?;
     let Some(point) = end.stop else { return Ok(end) };
-    let at_point = Box::pin(find(reader, (path, &Target::Lsn(point)), numbers)).await?;
+    let at_point =
+        Box::pin(find(reader, (path, &Target::Lsn(point)), numbers, backup_ended)).await?;
     Ok(End { last_commit: at_point.last_commit, ..end })
 }
 
@@ -107,17 +113,30 @@ impl<E: Engine> Search<'_, E> {
         sample.has_times.then_some(sample.stop.is_some())
     }
 
-    /// If the times at the end of this segment are long after the target: a later one that has a time before the target again.
-    async fn after_jump(&mut self, segment: u64, last: u64) -> Option<u64> {
-        for number in segment..=last.min(segment + SEARCHED) {
-            if self.passes(number).await.is_none() {
-                continue;
-            }
+    /// If the times at the end of the first segment are long after the target: a later one that has a time before the target again.
+    /// `times` reach from the end of the backup to the target.
+    async fn after_jump(
+        &mut self,
+        numbers: RangeInclusive<u64>,
+        times: &Range<u64>,
+    ) -> Option<u64> {
+        let first = *numbers.start();
+        self.passes(first).await;
+        let earlier =
+            self.known.range(..=first).filter_map(|(_, sample)| sample.as_ref().ok()?.last_commit);
+        let last_commit = earlier.map(|(at, _)| at).max().unwrap_or(times.start);
+        // A clock that was corrected before the target cannot have been ahead for longer than this.
+        let longest_jump = times.end.saturating_sub(last_commit);
+        let mut jumped_to = None;
+        for number in numbers {
+            self.passes(number).await;
             let sample = self.known[&number].as_ref().ok()?;
-            if number > segment && sample.last_timed.is_some() {
+            if number > first && sample.last_timed.is_some() {
                 return Some(number);
             }
-            if !sample.may_be_jump {
+            let Some(at) = sample.stop_micros else { continue };
+            if !sample.may_be_jump || at.saturating_sub(*jumped_to.get_or_insert(at)) > longest_jump
+            {
                 return None;
             }
         }

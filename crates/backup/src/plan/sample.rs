@@ -15,6 +15,8 @@ pub(crate) struct Sample {
     pub has_times: bool,
     /// The first record after the target. For a restore point, it is the newest one with that name.
     pub stop: Option<Lsn>,
+    /// For a time: that of `stop`.
+    pub stop_micros: Option<u64>,
     /// The time of `stop` is long after the target, so it does not count if earlier times follow.
     pub may_be_jump: bool,
     /// For a time: the last record before it with which a transaction ends, or is prepared.
@@ -40,7 +42,12 @@ impl Sample {
             return;
         }
         self.last_commit = self.newest_commit;
-        self.last_timed = record.time().and(Some(record.start)).or(self.last_timed);
+        // `ALTER DATABASE ... SET TABLESPACE` deletes the old files after its commit.
+        let ends_commit =
+            record.meaning == Meaning::DropFiles && record.xid == 0 && self.last_timed.is_some();
+        if record.time().is_some() || ends_commit {
+            self.last_timed = Some(record.start);
+        }
         (self.records, self.used_bytes) = (self.records + 1, record.start.bytes_since(segment));
         if let Meaning::NewPage { relation, block } = record.meaning {
             let (low, high) = self.new_pages.entry(relation).or_insert((block, block));
@@ -61,6 +68,7 @@ impl Sample {
             (Target::Time(micros), _, Some(at)) if self.stop.is_none() || self.may_be_jump => {
                 let is_after = at > *micros;
                 self.stop = is_after.then(|| self.stop.unwrap_or(record.start));
+                self.stop_micros = is_after.then(|| self.stop_micros.unwrap_or(at));
                 self.may_be_jump = is_after && !is_soon_after(at, *micros);
             }
             _ => {}
