@@ -30,11 +30,20 @@ pub struct Request {
     pub accept_gap: bool,
     /// No data is replaced, so a backup with damaged pages is better than none.
     pub replaces_nothing: bool,
+    /// A new cluster cannot set `from`, so `accept_gap` also accepts a backup that may lack pages.
+    pub can_name_backup: bool,
 }
 
 impl Request {
     pub fn new(target: Target) -> Self {
-        Self { target, undo: false, from: None, accept_gap: false, replaces_nothing: false }
+        Self {
+            target,
+            undo: false,
+            from: None,
+            accept_gap: false,
+            replaces_nothing: false,
+            can_name_backup: true,
+        }
     }
 }
 
@@ -48,6 +57,8 @@ pub struct Plan {
     pub end: End,
     /// The first damaged segment after the backup.
     damaged: Option<Lsn>,
+    /// A backup before the target that begins after a gap. It was passed over because of its flaw.
+    beyond_gap: Option<Backup>,
     /// If another store has one of these segments, and this store does not, the restore lacks commits before its target.
     pub open_ends: Vec<Range<Position>>,
 }
@@ -96,16 +107,38 @@ impl<E: Engine> Planning<'_, E> {
             ),
             false => self.lacks(&format!("the segment {name}")),
         };
-        Err(BackupError(format!("{what}; {} restores the earlier ones", self.accept_gap)))
+        Err(BackupError(format!(
+            "{what}; {}{} restores the earlier ones",
+            self.past_gap(plan),
+            self.accept_gap
+        )))
+    }
+
+    /// The beginning of a hint, if a backup with a flaw needs none of the missing WAL.
+    fn past_gap(&self, plan: &Plan) -> String {
+        match &plan.beyond_gap {
+            Some(Backup { label, flaw: Some(flaw), .. }) if self.request.can_name_backup => {
+                format!(
+                    "`--from {label}` begins after the gap, but that backup {flaw}; otherwise, "
+                )
+            }
+            _ => String::new(),
+        }
     }
 
     /// Such a backup is chosen only if no better one ends before the target.
     fn refuse_if_pages_may_lack(&self, backup: &Backup) -> Result<()> {
-        if backup.flaw != Some(Flaw::MayLackPages) || self.request.from.is_some() {
+        let request = self.request;
+        let (is_accepted, option) = match request.can_name_backup {
+            true => (request.from.is_some(), format!("`--from {}`", backup.label)),
+            false => (request.accept_gap, self.accept_gap.to_owned()),
+        };
+        if backup.flaw != Some(Flaw::MayLackPages) || is_accepted {
             return Ok(());
         }
-        self.refuse_loss(&format!(
-        "each backup before this target, such as {}, is of an earlier version of Howdah, and may lack pages without any sign of it", backup.label))
+        Err(BackupError(format!(
+            "each backup before this target may lack pages (see docs/backups.md); {option} restores one nevertheless"
+        )))
     }
 
     fn lacks(&self, file: &str) -> String {
@@ -159,12 +192,15 @@ impl<E: Engine> Planning<'_, E> {
         let numbers = first..=(reach.end.0 / size).saturating_sub(1).max(first);
         let end = end::find(self.reader, (&path, target), numbers, backup.ended_at).await?;
         let damaged = first_damaged(&catalog, &path, &backup);
+        let is_beyond_gap = |other: &&Backup| other.precedes(target) && other.start >= reach.end;
+        let beyond_gap = catalog.usable(&path).find(is_beyond_gap).cloned();
         Ok(Plan {
             target: target.clone(),
             path,
             backup,
             reach,
             end,
+            beyond_gap,
             damaged,
             open_ends: Vec::new(),
         })
@@ -308,8 +344,9 @@ impl<E: Engine> Planning<'_, E> {
         let last =
             plan.end.last_commit.map(|(at, _)| format!(", after a commit at {}", timestamp(at)));
         BackupError(format!(
-            "the archive {end} before this target{}; choose an earlier target, or {options}",
-            last.unwrap_or_default()
+            "the archive {end} before this target{}; {}choose an earlier target, or {options}",
+            last.unwrap_or_default(),
+            self.past_gap(plan)
         ))
     }
 }

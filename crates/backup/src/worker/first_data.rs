@@ -119,8 +119,12 @@ async fn plan<'a>(
         Opened::Nothing(_) | Opened::Unreadable(_) => None,
     });
     let timeline = Timeline(highest.max().map_or(1, |timeline| timeline.0).saturating_add(1));
-    let request =
-        &Request { accept_gap, replaces_nothing: true, ..Request::new(source.target.clone()) };
+    let request = &Request {
+        accept_gap,
+        replaces_nothing: true,
+        can_name_backup: false,
+        ..Request::new(source.target.clone())
+    };
     let install = local.postgres.install();
     let data_dir = local.node.data_dir();
     let planner = Planner { install, data_dir, request, accept_gap: ACCEPT_GAP };

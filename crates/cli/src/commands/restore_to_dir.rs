@@ -124,6 +124,7 @@ async fn restore(
         from: args.from.clone(),
         accept_gap: args.accept_gap,
         replaces_nothing: true,
+        can_name_backup: true,
     };
     let restore =
         Box::pin(PrivateRestore::plan(config, &request, sources)).await.map_err(refused)?;
