@@ -16,6 +16,7 @@ use howdah_pgdata::conf::settings::quote;
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::install::Install;
+use howdah_postgres::data_directory::plain_server;
 use jiff::Timestamp;
 
 use crate::choice::{Offer, Opened, Planner};
@@ -24,7 +25,7 @@ use crate::forecast::Forecast;
 use crate::pgbackrest::PgBackRest;
 use crate::plan::{Plan, Request};
 use crate::progress::Meter;
-use crate::recovery::{Room, Site, Until, wal_sizes};
+use crate::recovery::{Room, Site, Until};
 use crate::{BackupError, Engine, Result, Scope, create_dir, store};
 
 pub const PORT: u16 = 5432;
@@ -91,8 +92,8 @@ pub async fn restore(
             quote(name, value).map_err(|why| BackupError(why.to_string()))?
         );
     }
-    for arg in wal_sizes(plan.path.segment_size) {
-        let _ = writeln!(text, "{}", arg.trim_start_matches('-'));
+    for line in plain_server::sizes(site.install.major, plan.path.segment_size) {
+        let _ = writeln!(text, "{line}");
     }
     for (name, text) in [
         ("postgresql.conf", text + PARAMETERS),

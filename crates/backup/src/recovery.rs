@@ -8,7 +8,7 @@ mod notes;
 mod room;
 mod settings;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use howdah_core::cluster::backup::catalog::Backup;
 use howdah_core::cluster::backup::progress::Phase;
@@ -32,7 +32,7 @@ pub(crate) use feed::working_segments;
 use notes::Notes;
 pub(crate) use notes::is_soon_after;
 pub(crate) use room::Room;
-pub(crate) use settings::{Settings, wal_sizes};
+pub(crate) use settings::Settings;
 
 /// The member on which data is restored.
 pub struct Site<'a, E> {
@@ -78,22 +78,30 @@ impl<E: Engine> Site<'_, E> {
         &self,
         plan: &RestorePlan,
         route: Route<'_>,
-        (timeline, mark): (Timeline, impl FnOnce() -> Option<Restored>),
+        (timeline, mark): (Timeline, impl FnOnce() -> Restored),
     ) -> Result<()> {
-        self.staged(route, Until::Target(plan, timeline), |dir| {
-            let name = history::file_name(timeline);
-            let file = dir.join("pg_wal").join(&name);
-            let Some(text) = files::read_if_there(&file)? else { return Ok(()) };
-            let text = history::without_unreached(&name, &String::from_utf8_lossy(&text))?;
-            let text = text + &mark().map(Restored::comment).unwrap_or_default();
-            Ok(files::write_atomic(&file, text.as_bytes(), 0o600)?)
-        })
-        .await
+        let finish =
+            |dir: PathBuf| async move { complete_history(&dir, timeline, &mark().comment()) };
+        self.staged(route, Until::Target(plan, timeline), finish).await
+    }
+
+    /// Like [`Self::restore`], for a new cluster, beside which the original one may be running.
+    pub async fn restore_copy(
+        &self,
+        plan: &RestorePlan,
+        route: Route<'_>,
+        timeline: Timeline,
+    ) -> Result<()> {
+        let finish = |dir: PathBuf| async move {
+            complete_history(&dir, timeline, "")?;
+            Ok(after_restore::disable_jobs(self.install, &dir).await?)
+        };
+        self.staged(route, Until::Target(plan, timeline), finish).await
     }
 
     /// Restores the backup to the stage for new data, as a standby.
     pub async fn restore_standby(&self, route: Route<'_>) -> Result<()> {
-        self.staged(route, Until::Consistent, |_| Ok(())).await
+        self.staged(route, Until::Consistent, |_| async { Ok(()) }).await
     }
 
     /// Fails if the backup's list of files cannot be read, or if it cannot replace this member's data.
@@ -103,19 +111,21 @@ impl<E: Engine> Site<'_, E> {
         Ok(Destination::new(self.data_dir, self.install.major, locations).map(drop)?)
     }
 
-    async fn staged(
+    async fn staged<F: Future<Output = Result<()>>>(
         &self,
         route: Route<'_>,
         until: Until<'_>,
-        finish: impl FnOnce(&Path) -> Result<()>,
+        finish: impl FnOnce(PathBuf) -> F,
     ) -> Result<()> {
         let mut room =
             Room::Stage(Destination::new(self.data_dir, self.install.major, Vec::new())?);
         let fill = async {
             self.fill(&mut room, route, until).await?;
             let dir = room.data_dir();
-            finish(&dir)?;
-            restored::keep_configuration(self.data_dir, &dir)?;
+            finish(dir.clone()).await?;
+            if !restored::keep_configuration(self.data_dir, &dir)? {
+                after_restore::leave_out_unusable(self.install, &dir).await?;
+            }
             restored::complete(self.install, &dir).await?;
             room.end()
         };
@@ -181,7 +191,7 @@ impl<E: Engine> Site<'_, E> {
             history::put_comment_history(&dir, route.path.timeline, timeline)?;
         }
         let mut feed = Feed::new(self, route, until, &dir)?;
-        let args = &settings.args(route.path);
+        let args = &settings.args(self.install.major, route.path);
         let how = Recovery {
             uses_archive: true,
             parameters: settings::parameters(route.path, until),
@@ -211,10 +221,19 @@ impl<E: Engine> Site<'_, E> {
             check_end(&notes, plan, parent.end)?;
         }
         feed.clean_up(Some(parent.end)).await?;
-        let running_drops = notes.drops.reversible(route.backup.stop.lsn);
-        after_restore::adjust(self.install, &dir, args, &running_drops).await?;
+        let drops = notes.drops.running(route.backup.stop.lsn, parent.end);
+        after_restore::adjust(self.install, &dir, &drops).await?;
         Ok(Ok(Recovered { last_commit: notes.last_commit.map(timestamp), settings }))
     }
+}
+
+/// Removes the timelines that the recovery has not reached from the history file of the new one, and adds the comment.
+fn complete_history(dir: &Path, timeline: Timeline, comment: &str) -> Result<()> {
+    let name = history::file_name(timeline);
+    let file = dir.join("pg_wal").join(&name);
+    let Some(text) = files::read_if_there(&file)? else { return Ok(()) };
+    let text = history::without_unreached(&name, &String::from_utf8_lossy(&text))? + comment;
+    Ok(files::write_atomic(&file, text.as_bytes(), 0o600)?)
 }
 
 /// Where the new timeline begins. Without a target, PostgreSQL takes any `failure` for the end of the archive.

@@ -44,6 +44,11 @@ pub fn has_reserved_connections(major: u32) -> bool {
     major >= 16
 }
 
+/// The parameter that limits the number of replication origins.
+pub fn origins_parameter(major: u32) -> &'static str {
+    if major >= 18 { "max_active_replication_origins" } else { "max_replication_slots" }
+}
+
 /// Whether `pg_ident_file_mappings` exists.
 pub fn has_ident_view(major: u32) -> bool {
     major >= 15

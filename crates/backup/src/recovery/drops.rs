@@ -7,19 +7,29 @@ use std::collections::BTreeMap;
 
 use howdah_core::Lsn;
 use howdah_pgdata::wal::walscan::{Meaning, Record};
+use howdah_postgres::data_directory::after_restore::RunningDrops;
+
+/// Between its mark and its deletion of the row, `DROP DATABASE` only flushes the WAL. Others write less than this meanwhile.
+const MARK_TO_DELETION_BYTES: u64 = 1 << 20;
 
 /// Each map has the ids of transactions that have not ended, and the position of their first such record.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Drops {
     deleted_rows: BTreeMap<u32, Lsn>,
     deleted_files: BTreeMap<u32, Lsn>,
+    /// The last record that may have marked a database, if no deletion has followed.
+    marked_at: Option<Lsn>,
 }
 
 impl Drops {
     pub fn add(&mut self, record: &Record) {
         let xid = record.xid;
         match record.meaning {
-            Meaning::DeleteShared => _ = self.deleted_rows.entry(xid).or_insert(record.start),
+            Meaning::OverwriteShared => self.marked_at = Some(record.start),
+            Meaning::DeleteShared => {
+                self.marked_at = None;
+                self.deleted_rows.entry(xid).or_insert(record.start);
+            }
             // `ALTER DATABASE ... SET TABLESPACE` deletes the old files after its commit, outside a transaction.
             Meaning::DropFiles if xid != 0 => {
                 _ = self.deleted_files.entry(xid).or_insert(record.start)
@@ -40,13 +50,20 @@ impl Drops {
         self.deleted_files.values().min().copied()
     }
 
-    /// The transactions whose database, if they drop one, still has all its files. One that has begun before the end of the backup
-    /// may have deleted files that the backup had not copied yet.
-    pub fn reversible(&self, end_of_backup: Lsn) -> Vec<u32> {
-        let is_intact = |(xid, at): &(&u32, &Lsn)| {
-            **at >= end_of_backup && !self.deleted_files.contains_key(xid)
-        };
-        self.deleted_rows.iter().filter(is_intact).map(|(xid, _)| *xid).collect()
+    /// The running transactions that may be dropping a database, if the recovery has ended at `end`. One that has begun before the end of
+    /// the backup may have deleted files that the backup had not copied yet.
+    pub fn running(&self, end_of_backup: Lsn, end: Lsn) -> RunningDrops {
+        let mut drops = RunningDrops::default();
+        // A row that is only marked has 0 in place of the deleting transaction.
+        let marked = self.marked_at.filter(|at| end.bytes_since(*at) < MARK_TO_DELETION_BYTES);
+        drops.reversible.extend(marked.map(|_| 0));
+        for (xid, at) in &self.deleted_rows {
+            match *at >= end_of_backup && !self.deleted_files.contains_key(xid) {
+                true => drops.reversible.push(*xid),
+                false => drops.irreversible.push(*xid),
+            }
+        }
+        drops
     }
 }
 
@@ -73,11 +90,15 @@ mod tests {
         let end = Meaning::TransactionEnd { at_micros: 1, is_commit: true, prepared: None };
         let crash = Meaning::Checkpoint { redo: Lsn(1), is_shutdown: true };
         let begun = (7, Meaning::DeleteShared);
-        assert_eq!(after(&[begun.clone(), (8, end.clone())]).reversible(Lsn(1)), [7]);
-        assert_eq!(after(std::slice::from_ref(&begun)).reversible(Lsn(2)), [0; 0]);
+        let running = after(&[begun.clone(), (8, end.clone())]);
+        assert_eq!(running.running(Lsn(1), Lsn(9)).reversible, [7]);
+        assert_eq!(running.running(Lsn(2), Lsn(9)).irreversible, [7]);
+        let marked = after(&[(0, Meaning::OverwriteShared)]);
+        assert_eq!(marked.running(Lsn(1), Lsn(9)).reversible, [0]);
+        assert_eq!(marked.running(Lsn(1), Lsn(9 << 20)).reversible, [0; 0]);
         for then in [(7, end), (0, crash), (7, Meaning::DropFiles)] {
             let drops = after(&[begun.clone(), then.clone()]);
-            assert_eq!(drops.reversible(Lsn(1)), [0; 0]);
+            assert_eq!(drops.running(Lsn(1), Lsn(9)).reversible, [0; 0]);
             assert_eq!(drops.first_deletion_of_files().is_some(), then.1 == Meaning::DropFiles);
         }
     }

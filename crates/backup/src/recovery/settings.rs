@@ -7,7 +7,8 @@ use std::path::Path;
 use howdah_core::Lsn;
 use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::wal::WalPath;
-use howdah_core::cluster::settings::STANDBY_LIMITS;
+use howdah_postgres::data_directory::plain_server;
+
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::install::Install;
 
@@ -15,25 +16,11 @@ use super::Until;
 use super::feed::RESTORE_COMMAND;
 use crate::{BackupError, Result, timestamp};
 
-const FIXED: [&str; 8] = [
-    // The log must have a known form.
-    "--lc_messages=C",
-    "--log_timezone=UTC",
-    "--huge_pages=off",
-    // The data is synced once, when it is complete.
-    "--fsync=off",
-    "--wal_recycle=off",
-    // The end of the recovery would otherwise delete the times of commits, and prevent a rewind.
-    "--track_commit_timestamp=on",
-    "--wal_log_hints=on",
-    "--archive_mode=off",
-];
-
 /// The end of a recovery writes these values to the WAL, and standbys must match them. They are therefore not higher
 /// than necessary.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
-    /// The values of [`STANDBY_LIMITS`].
+    /// The values of `STANDBY_LIMITS`.
     pub limits: [u32; 5],
     wal_level: String,
     /// `shared_preload_libraries`. An extension can have its own kinds of WAL records.
@@ -72,27 +59,11 @@ impl Settings {
         (better != *self).then_some(better)
     }
 
-    pub fn args(&self, path: &WalPath) -> Vec<String> {
-        let limits = STANDBY_LIMITS.iter().zip(self.limits);
-        let own = [
-            format!("--wal_level={}", self.wal_level),
-            format!("--shared_preload_libraries={}", self.libraries),
-            // The first segment of the new timeline is not archived yet.
-            format!("--wal_keep_size={}MB", (2 * path.segment_size) >> 20),
-        ];
-        let limits = limits.map(|(name, value)| format!("--{name}={value}"));
-        limits
-            .chain(own)
-            .chain(FIXED.map(str::to_owned))
-            .chain(wal_sizes(path.segment_size))
-            .collect()
+    pub fn args(&self, major: u32, path: &WalPath) -> Vec<String> {
+        let mut args = plain_server::args(major, path.segment_size, self.limits, &self.wal_level);
+        args.push(format!("--shared_preload_libraries={}", self.libraries));
+        args
     }
-}
-
-/// The defaults are too low for large segments.
-pub(crate) fn wal_sizes(segment_size: u64) -> [String; 2] {
-    let megabytes = (2 * segment_size) >> 20;
-    [format!("--min_wal_size={megabytes}MB"), format!("--max_wal_size={}MB", megabytes.max(1024))]
 }
 
 pub(super) fn highest(one: [u32; 5], other: [u32; 5]) -> [u32; 5] {

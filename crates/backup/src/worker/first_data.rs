@@ -160,7 +160,7 @@ pub(super) async fn restore_other_cluster(local: &LocalBackups, source: &FirstDa
     rebuild::link_wal_dir(&local.postgres)?;
     let meter = local.meter();
     let for_log = plan.for_log();
-    local.site(&engine, &meter).restore(&for_log, plan.route(), (timeline, || None)).await?;
+    local.site(&engine, &meter).restore_copy(&for_log, plan.route(), timeline).await?;
     let marker = Place::of(local.node.data_dir())?.stage(Stage::New).join(NEW_DATA);
     Ok(files::write_atomic(&marker, b"", 0o600)?)
 }

@@ -92,7 +92,7 @@ impl Worker {
         link_wal_dir(&self.postgres)?;
         // The other store can receive the last WAL during the recovery.
         let archived = || self.node.state().archived_anywhere().map(|next| next.lsn);
-        let mark = || Some(Restored { at: run.at, previous, archived: archived() });
+        let mark = || Restored { at: run.at, previous, archived: archived() };
         site.restore(plan, route, (timeline, mark)).await?;
         Ok(RestoreAnswer::Recovered { keep_old })
     }

@@ -40,31 +40,23 @@ impl ConfFile {
     /// The file with the lines of each included file, except Howdah's, in the place of its directive.
     pub fn read_with_includes(path: &Path) -> Result<Self, FileError> {
         let mut all = Self::default();
-        all.add_with_includes(path, 0)?;
+        visit_lines(path, 0, &mut |_, line| match Included::of(path, &line) {
+            Some(_) => all.lines.push([b"#", &line[..]].concat()),
+            None => all.lines.push(line),
+        })?;
         Ok(all)
     }
 
-    fn add_with_includes(&mut self, path: &Path, depth: u32) -> Result<(), FileError> {
-        for line in Self::read(path)?.lines {
-            let mut included = match setting(&line).filter(|_| depth < MAX_DEPTH) {
-                Some((name, file)) if name == "include" || name == "include_if_exists" => {
-                    vec![path.with_file_name(file)]
-                }
-                Some((name, dir)) if name == "include_dir" => {
-                    files_to_include(&path.with_file_name(dir))?
-                }
-                _ => {
-                    self.lines.push(line);
-                    continue;
-                }
-            };
-            self.lines.push([b"#", &line[..]].concat());
-            included.retain(|file| !file.ends_with(HOWDAH_CONF));
-            for file in included {
-                self.add_with_includes(&file, depth + 1)?;
+    /// The settings of this file and of those that it includes, except Howdah's, each with its file. A directive whose file or directory
+    /// is missing counts as a setting.
+    pub fn settings_by_file(path: &Path) -> Result<Vec<(PathBuf, String, OsString)>, FileError> {
+        let mut all = Vec::new();
+        visit_lines(path, 0, &mut |file, line| {
+            if Included::of(file, &line).is_none_or(|included| included.is_missing()) {
+                all.extend(setting(&line).map(|(name, value)| (file.to_owned(), name, value)));
             }
-        }
-        Ok(())
+        })?;
+        Ok(all)
     }
 
     pub fn bytes(&self) -> Vec<u8> {
@@ -120,6 +112,17 @@ impl ConfFile {
         }
     }
 
+    /// Turns the lines that give this parameter this value into comments.
+    pub fn comment_out_value(&mut self, parameter: &str, value: &str) {
+        for line in &mut self.lines {
+            if setting(line)
+                .is_some_and(|found| found.0 == parameter && found.1.display().to_string() == value)
+            {
+                line.insert(0, b'#');
+            }
+        }
+    }
+
     /// Makes the include of `howdah.conf` the last line, so that no line can override its parameters.
     pub fn include_howdah_last(&mut self) {
         self.lines.retain(|line| line.trim_ascii() != INCLUDE);
@@ -140,6 +143,55 @@ fn setting(line: &[u8]) -> Option<(String, OsString)> {
 fn sets_one_of(line: &[u8], parameters: &[&str]) -> bool {
     syntax::assignment(line)
         .is_some_and(|(name, _)| parameters.iter().any(|one| one.eq_ignore_ascii_case(&name)))
+}
+
+/// What a directive includes.
+enum Included {
+    File(PathBuf),
+    OptionalFile(PathBuf),
+    Directory(PathBuf),
+}
+
+impl Included {
+    fn of(file: &Path, line: &[u8]) -> Option<Self> {
+        let (name, value) = setting(line)?;
+        let path = file.with_file_name(value);
+        match name.as_str() {
+            "include" => Some(Self::File(path)),
+            "include_if_exists" => Some(Self::OptionalFile(path)),
+            "include_dir" => Some(Self::Directory(path)),
+            _ => None,
+        }
+    }
+
+    fn is_missing(&self) -> bool {
+        match self {
+            Self::File(path) | Self::Directory(path) => {
+                !path.ends_with(HOWDAH_CONF) && !path.exists()
+            }
+            Self::OptionalFile(_) => false,
+        }
+    }
+}
+
+/// Visits each line with its file. The lines of an included file, except Howdah's, follow its directive.
+fn visit_lines(
+    path: &Path,
+    depth: u32,
+    visit: &mut dyn FnMut(&Path, Vec<u8>),
+) -> Result<(), FileError> {
+    for line in ConfFile::read(path)?.lines {
+        let included = match Included::of(path, &line).filter(|_| depth < MAX_DEPTH) {
+            Some(Included::File(file) | Included::OptionalFile(file)) => vec![file],
+            Some(Included::Directory(dir)) => files_to_include(&dir)?,
+            None => Vec::new(),
+        };
+        visit(path, line);
+        for file in included.iter().filter(|file| !file.ends_with(HOWDAH_CONF)) {
+            visit_lines(file, depth + 1, visit)?;
+        }
+    }
+    Ok(())
 }
 
 /// The files that `include_dir` reads.

@@ -9,6 +9,7 @@ pub mod hba;
 pub mod judge;
 pub mod limits;
 pub mod memory;
+pub mod own_files;
 pub mod passfile;
 pub mod prepare;
 pub mod running;

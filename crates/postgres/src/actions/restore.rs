@@ -10,6 +10,7 @@ use howdah_pgdata::data::datadir::Marker;
 use howdah_pgdata::files::{self, FileError};
 use howdah_pgdata::hooks::{Method, OUTPUT_IS_IN_LOG};
 
+use crate::data_directory::after_restore::{self, RunningDrops};
 use crate::data_directory::restored;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
@@ -42,7 +43,10 @@ pub(super) async fn bootstrap(
     let dir = &postgres.data_dir();
     let create = async {
         restored::run(install, dir, (method, &common_params(postgres)), None).await?;
+        after_restore::leave_out_unusable(install, dir).await?;
         restored::recover_for_new_cluster(install, dir, method).await?;
+        after_restore::adjust(install, dir, &RunningDrops::default()).await?;
+        after_restore::disable_jobs(install, dir).await?;
         files::write_atomic(&dir.join(NEW_DATA), b"", 0o600)?;
         restored::complete(install, dir).await
     };
@@ -127,6 +131,7 @@ async fn create_standby(
         return Err(RequestError::Failed(text));
     }
     prepare(dir)?;
+    after_restore::leave_out_unusable(install, dir).await?;
     restored::make_consistent(install, dir, postgres.configuration.restore_command()).await?;
     restored::complete(install, dir).await
 }

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use howdah_core::cluster::sync::CommitQuorum;
 use howdah_pgdata::conf::hba::HbaMode;
+use howdah_pgdata::conf::own_files::{self, Unusable};
 use howdah_pgdata::conf::settings::{Dynamic, MemberAddresses, Upstream, sync_names};
 use howdah_pgdata::conf::{adopted_conf, adopted_hba, adopted_values, prepare};
 use howdah_pgdata::data::control::ControlData;
@@ -260,6 +261,14 @@ impl Configuration {
         Ok(sync_names(&if off { CommitQuorum::none() } else { CommitQuorum::blocked() })?)
     }
 
+    /// The lines of PostgreSQL's own files that would prevent its next start.
+    pub(crate) async fn unusable_own_lines(&self) -> Vec<Unusable> {
+        let (bin_dir, data_dir) = (self.context.install().bin_dir.clone(), self.context.data_dir());
+        // The server itself reports a file that cannot be read.
+        let trial = move || own_files::unusable(&bin_dir, &data_dir).unwrap_or_default();
+        howdah_os::spawn_blocking(trial).await.unwrap_or_default()
+    }
+
     /// Parameters that require a restart, as `old->new`.
     pub fn pending_restart(&self) -> BTreeMap<String, String> {
         self.pending_restart.lock().clone()
@@ -272,6 +281,13 @@ impl Configuration {
     ) -> Result<BTreeMap<String, String>, SessionError> {
         let mut pending = session.pending_restart().await?;
         pending.extend(self.pending_synchronous_commit());
+        // A restart is no remedy for a value with which PostgreSQL would not start.
+        if !pending.is_empty() {
+            let unusable = self.unusable_own_lines().await;
+            pending.retain(|name, _| {
+                !unusable.iter().any(|line| line.name.eq_ignore_ascii_case(name))
+            });
+        }
         self.pending_restart.lock().clone_from(&pending);
         Ok(pending)
     }

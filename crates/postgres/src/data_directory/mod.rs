@@ -2,6 +2,7 @@
 
 pub mod after_restore;
 pub(crate) mod oldest_wal;
+pub mod plain_server;
 pub mod restored;
 pub mod stand_in;
 

@@ -192,10 +192,10 @@ fn prepare_recovery(data_dir: &Path, how: &Recovery<'_>) -> Result<(), RequestEr
 }
 
 /// Gives restored data the configuration files of the present data, if there is any. Files are not in the WAL, so those
-/// of a backup can name libraries and paths that no longer exist.
-pub fn keep_configuration(present: &Path, restored: &Path) -> Result<(), FileError> {
+/// of a backup can name libraries and paths that no longer exist. Returns whether it has done so.
+pub fn keep_configuration(present: &Path, restored: &Path) -> Result<bool, FileError> {
     if !files::exists(&present.join("postgresql.conf"))? {
-        return Ok(());
+        return Ok(false);
     }
     let is_conf = |file: &PathBuf| {
         file.extension().is_some_and(|extension| extension == "conf") && file.is_file()
@@ -211,7 +211,7 @@ pub fn keep_configuration(present: &Path, restored: &Path) -> Result<(), FileErr
             files::overwrite(&to.join(file.file_name().unwrap_or_default()), &text, 0o600)?;
         }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn without_recovery_parameters<'a>(

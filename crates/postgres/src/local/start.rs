@@ -149,6 +149,31 @@ impl LocalPostgres {
         Ok(())
     }
 
+    /// Prepares the next start, and returns why this one has failed.
+    async fn failed_start(&self) -> RequestError {
+        let failed = |cause: &str| {
+            RequestError::Failed(format!("PostgreSQL ended during its start: {cause}"))
+        };
+        let Some(cause) = self.diagnosis.cause_of_end().await else {
+            return failed(&format!(
+                "see {}/log",
+                self.context.config.postgresql.data_dir.display()
+            ));
+        };
+        self.configuration.start_has_failed(&cause).await;
+        if !cause.is_in_data
+            && let Some(line) = self.configuration.unusable_own_lines().await.pop()
+        {
+            return failed(&format!(
+                "{}; correct {} in {}",
+                cause.text,
+                line.name,
+                line.file.display()
+            ));
+        }
+        failed(&cause.text)
+    }
+
     /// Waits until the status of the postmaster `pid` meets the condition.
     pub(crate) async fn wait_until_ready(
         &self,
@@ -171,16 +196,7 @@ impl LocalPostgres {
             // The answer can be that of a server which was started by hand.
             match (result, postmaster) {
                 (_, Ok(found)) if found != Some(pid) => {
-                    let cause = self.diagnosis.cause_of_end().await;
-                    if let Some(cause) = &cause {
-                        self.configuration.start_has_failed(cause).await;
-                    }
-                    let cause = cause.map(|cause| cause.text).unwrap_or_else(|| {
-                        format!("see {}/log", self.context.config.postgresql.data_dir.display())
-                    });
-                    return Err(RequestError::Failed(format!(
-                        "PostgreSQL ended during its start: {cause}"
-                    )));
+                    return Err(self.failed_start().await);
                 }
                 (Ok(seen), Ok(_)) if is_ready(&seen) => {
                     self.configuration.start_has_succeeded();

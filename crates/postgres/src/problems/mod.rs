@@ -7,13 +7,13 @@
 mod archive;
 pub(crate) mod damage;
 mod databases;
+mod disabled;
 mod own_settings;
 mod program;
 pub(crate) mod replication;
 mod server;
 mod settings;
 pub mod statistics;
-mod subscriptions;
 pub(crate) mod tls_files;
 mod unlogged;
 mod volumes;

@@ -6,6 +6,7 @@ use howdah_core::text::Diagnostic;
 use howdah_pgdata::session::Session;
 
 use crate::error::RequestError;
+use crate::local::LocalPostgres;
 
 /// Finds roles, databases and subscriptions whose own `synchronous_commit` weakens synchronous replication. Their
 /// commits are acknowledged before a standby has flushed them. A failover can lose these commits, and nothing else
@@ -33,8 +34,11 @@ pub(super) async fn sync_commit_overrides(
     Ok(Problem::sync_commit_bypassed(overrides))
 }
 
-/// Finds lines in the configuration files that the server refuses.
-pub(super) async fn file_errors(session: &Session) -> Result<Option<Problem>, RequestError> {
+/// Finds lines in the configuration files that the server refuses, or with which it would not start.
+pub(super) async fn file_errors(
+    postgres: &LocalPostgres,
+    session: &Session,
+) -> Result<Option<Problem>, RequestError> {
     // A valid value that requires a restart has an error, too. Reading the files sets its `pending_restart`.
     let sql = "SELECT sourcefile || ', line ' || sourceline, concat_ws(': ', name, error), lower(name) \
                FROM pg_file_settings WHERE error IS NOT NULL AND sourcefile IS NOT NULL ORDER BY seqno; \
@@ -50,5 +54,13 @@ pub(super) async fn file_errors(session: &Session) -> Result<Option<Problem>, Re
         let cause = row.text(1, "an error").ok()?;
         Some(Refusal { place: place.to_owned(), cause: Diagnostic(cause.to_owned()) })
     });
+    let mut refusals: Vec<Refusal> = refusals.collect();
+    if !pending.is_empty() {
+        let unusable = postgres.configuration.unusable_own_lines().await;
+        for line in unusable.iter().filter(|line| pending.contains(&line.name.as_str())) {
+            let cause = Diagnostic(format!("{}: {}", line.name, line.cause));
+            refusals.push(Refusal { place: line.file.display().to_string(), cause });
+        }
+    }
     Ok(Refusals::of(refusals).map(Problem::FileErrors))
 }

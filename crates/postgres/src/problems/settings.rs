@@ -89,7 +89,7 @@ async fn check_all(postgres: &LocalPostgres, session: &Session, is_primary: bool
         report(
             postgres,
             (Detector::FileErrors, "for errors in postgresql.conf"),
-            server::file_errors(session).await,
+            server::file_errors(postgres, session).await,
         ),
         note(
             "for parameters that need a restart",

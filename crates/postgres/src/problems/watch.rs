@@ -15,7 +15,7 @@ use super::archive::{self, ArchiveWatch};
 use super::program::Program;
 use super::settings::Settings;
 use super::tls_files::TlsWatch;
-use super::{databases, replication, server, statistics, subscriptions, unlogged, volumes, writes};
+use super::{databases, disabled, replication, server, statistics, unlogged, volumes, writes};
 use crate::clients::{self, ClientWatch};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
@@ -29,7 +29,7 @@ const MAKE_WAY_INTERVAL: Duration = Duration::from_secs(2);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
 const OF_RUNNING_SERVER: [Detector; 21] = [
-    Detector::Subscriptions,
+    Detector::DisabledByRestore,
     Detector::ServerCertificate,
     Detector::SettingsOverridden,
     Detector::SlotDefinition,
@@ -239,13 +239,10 @@ async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<b
     report(postgres, (Detector::SyncCommitBypassed, "synchronous_commit"), overrides);
     let wraparound = if primary { writes::wraparound(session).await } else { Ok(None) };
     report(postgres, (Detector::Wraparound, "the age of transaction IDs"), wraparound);
-    let disabled = if primary {
-        subscriptions::disabled_by_restore(postgres, session).await
-    } else {
-        Ok(Vec::new())
-    };
-    if let Some(problems) = outcomes.note("the subscriptions", disabled) {
-        postgres.context.problems.set_all(Detector::Subscriptions, problems);
+    let disabled =
+        if primary { disabled::by_restore(postgres, session).await } else { Ok(Vec::new()) };
+    if let Some(problems) = outcomes.note("the subscriptions and jobs", disabled) {
+        postgres.context.problems.set_all(Detector::DisabledByRestore, problems);
     }
     let is_primary = postgres.probes.details().replayed.is_none();
     outcomes

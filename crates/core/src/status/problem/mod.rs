@@ -87,6 +87,12 @@ pub enum Problem {
         subscription: String,
         database: String,
     },
+    /// The first jobs of pg_cron that a restore has disabled.
+    JobsDisabled {
+        ids: Vec<i64>,
+        database: String,
+    },
+    ClosedAfterRestore,
     PermanentSlotMissing {
         slot: String,
         /// Why it cannot be created; `None` if it was lost in a change of leader.

@@ -41,8 +41,9 @@ pub enum Meaning {
         /// No transaction continues after it, except prepared ones.
         is_shutdown: bool,
     },
-    /// A row of a shared catalog is deleted. `DROP DATABASE` does this right after it has marked the database as invalid, which no rollback
-    /// undoes.
+    /// A row of a shared catalog is changed in place, which no rollback undoes. `DROP DATABASE` marks its database as invalid in this way.
+    OverwriteShared,
+    /// A row of a shared catalog is deleted. `DROP DATABASE` does this right after it has marked the database.
     DeleteShared,
     /// The files of a database, or the directory of a tablespace, are deleted before the transaction has committed.
     DropFiles,
@@ -91,8 +92,10 @@ pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<M
         }
         (XLOG, 0x40) => return Some(Meaning::Switch),
         (TABLESPACE, 0x10) => return Some(Meaning::DropFiles),
-        (HEAP, 0x10) => {
-            return (first_tablespace(rest, major)? == GLOBAL).then_some(Meaning::DeleteShared);
+        (HEAP, 0x10 | 0x70) => {
+            let meaning =
+                if info == 0x10 { Meaning::DeleteShared } else { Meaning::OverwriteShared };
+            return (first_tablespace(rest, major)? == GLOBAL).then_some(meaning);
         }
         (XLOG | TRANSACTION | TABLESPACE, _) => {}
         _ => return new_page(rest),

@@ -148,6 +148,18 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "run `howdah backup key`, and store its output elsewhere; without it, the backups are unreadable if all \
              members are lost"
         }
+        /// See [Subscriptions and jobs](restore.md#subscriptions-and-jobs).
+        JobsDisabled = "jobs_disabled", Warning, [PerCluster], Problem::JobsDisabled { ids, database } => {
+            let ids = ids.iter().map(i64::to_string).collect::<Vec<_>>().join(", ");
+            "a restore has disabled jobs of pg_cron, which the original cluster may still run",
+            "if this cluster replaces it, run `UPDATE cron.job SET active = true WHERE jobid IN ({ids})` in the database \
+             {database}; otherwise, delete these rows"
+        }
+        /// See [Restore the cluster](restore.md#restore-the-cluster).
+        ClosedAfterRestore = "closed_after_restore", Warning, [PerCluster], Problem::ClosedAfterRestore => {
+            "the cluster admits no clients after `howdah restore --keep-closed`",
+            "check the data with `howdah psql` on {member}, and then run `howdah resume`"
+        }
         /// See [Restore the cluster](restore.md#restore-the-cluster).
         Restoring = "restoring", Warning, [Never], Problem::Backup(Backup::Restoring(name)) => {
             "{name} is restoring the cluster, so PostgreSQL is stopped",

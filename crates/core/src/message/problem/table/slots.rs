@@ -38,7 +38,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "the replication slot {name} retained too much WAL and was given up, so its consumer may need a full copy",
             "start the member or program that uses it"
         }
-        /// See [Subscriptions](restore.md#subscriptions).
+        /// See [Subscriptions and jobs](restore.md#subscriptions-and-jobs).
         SubscriptionDisabled = "subscription_disabled", Warning, [PerCluster],
         Problem::SubscriptionDisabled { subscription, database } => {
             "a restore has disabled the subscription {subscription} in the database {database}",
