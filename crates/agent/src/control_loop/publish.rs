@@ -176,6 +176,9 @@ impl ControlLoop {
             }
             let settings = self.context.postgres.checks.own_settings.borrow();
             status.facts.settings = settings.as_ref().map(|settings| published(settings, view));
+            status
+                .pending_restart
+                .retain(|name, change| !(change.is_lower() && view.is_limit_of_other_member(name)));
             let with_own = ClusterView { own: status, ..*view };
             let problems = [with_own.missing_copy(), with_own.settings_problem()];
             status.problems.extend(problems.into_iter().flatten().map(Reported::Known));

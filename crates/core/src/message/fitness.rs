@@ -33,6 +33,9 @@ impl Display for SettingDifferences {
 fn change(difference: &SettingDifference) -> String {
     let SettingDifference { name, of_leader, of_standby } = difference;
     let shown = |value: &Option<OwnValue>| match value {
+        Some(OwnValue { shown, source: SettingSource::ServerFile, .. }) => {
+            shown.as_ref().map(|text| format!("'{text}' in postgresql.conf"))
+        }
         Some(value) => value.shown.as_ref().map(|text| format!("'{text}'")),
         None => Some("the common value".to_owned()),
     };
@@ -72,7 +75,7 @@ impl SettingDifferences {
             let stays = matches!(source, SettingSource::MemberFile | SettingSource::AlterSystem);
             let all = parameters.iter().filter(move |difference| {
                 difference.of_standby.as_ref().is_some_and(|value| value.source == source)
-                    && (stays || difference.of_leader.is_none())
+                    && (stays || difference.wanted().is_none())
             });
             Some(all.map(|difference| difference.name.as_str()).collect::<Vec<_>>())
                 .filter(|names| !names.is_empty())
@@ -105,7 +108,7 @@ impl SettingDifferences {
 
 /// The option of `howdah edit-config` that makes the leader's value common.
 fn option(difference: &SettingDifference) -> Option<String> {
-    let value = difference.of_leader.as_ref()?.shown.as_deref().unwrap_or("VALUE");
+    let value = difference.wanted()?.shown.as_deref().unwrap_or("VALUE");
     let needs_quotes = value.trim() != value || value.starts_with('\'') || value == "null";
     let value = match needs_quotes {
         true => format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''")),

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterView, Problem};
 use crate::cluster::Unfit;
+use crate::cluster::settings::STANDBY_LIMITS;
 use crate::ids::MemberName;
 
 /// The most differences that one problem lists.
@@ -70,6 +71,16 @@ impl SettingDifference {
         self.of_leader.iter().chain(&self.of_standby)
     }
 
+    /// The value that a remedy makes common. A standby's limit can be that of the time when it led, which the present leader has taken over.
+    pub fn wanted(&self) -> Option<&OwnValue> {
+        let is_limit = STANDBY_LIMITS.contains(&self.name.as_str());
+        let of_standby = self
+            .of_standby
+            .as_ref()
+            .filter(|value| is_limit && value.source != SettingSource::MemberFile);
+        self.of_leader.as_ref().or(of_standby)
+    }
+
     /// A value in Howdah's configuration of one member was chosen for that member.
     fn changes_results(&self) -> bool {
         DECIDE_RESULTS.contains(&self.name.as_str())
@@ -94,6 +105,24 @@ impl ClusterView<'_> {
         let others = self.state.members.keys().filter(|name| *name != self.me);
         let mut all = others.filter_map(|name| self.recent_status(name)?.facts.settings.as_ref());
         all.any(|settings| settings.digest != digest)
+    }
+
+    /// Whether this member has taken over a limit that only the files of the leader, or of an earlier leader, raise. A restart would not
+    /// change it, or would lose a value that is wanted.
+    pub fn is_limit_of_other_member(&self, name: &str) -> bool {
+        let is_common = self.state.settings.parameters.contains_key(name);
+        let sets_it = |member: &MemberName| {
+            let status = self
+                .recent_status(member)
+                .filter(|status| !status.pending_restart.contains_key(name))?;
+            let source = status.facts.settings.as_ref()?.values.as_ref()?.get(name)?.source;
+            Some(
+                self.state.first_upstream() == Some(member)
+                    || !is_common && source != SettingSource::MemberFile,
+            )
+        };
+        let mut others = self.state.members.keys().filter(|member| *member != self.me);
+        STANDBY_LIMITS.contains(&name) && others.any(|member| sets_it(member) == Some(true))
     }
 
     /// `None` if the standby has the leader's values, or if those of either are unknown.

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::{MemberReport, MemberState};
+use super::{MemberReport, MemberState, PendingChange};
 use crate::cluster::operation::{RestartCondition, postgres_version_number};
 use crate::cluster::settings::STANDBY_LIMITS;
 use crate::ids::MemberName;
@@ -96,12 +96,20 @@ impl RestartOrder {
     }
 }
 
+impl PendingChange {
+    /// How the new number compares to the old one.
+    fn direction(&self) -> Option<Ordering> {
+        Some(self.new.parse::<u64>().ok()?.cmp(&self.old.parse().ok()?))
+    }
+
+    pub fn is_lower(&self) -> bool {
+        self.direction() == Some(Ordering::Less)
+    }
+}
+
 /// A limit whose new value compares to the old one in this way.
 fn changed_limit(member: &MemberReport, direction: Ordering) -> Option<&'static str> {
-    let compare = |name: &str| {
-        let change = member.pending_restart.get(name)?;
-        Some(change.new.parse::<u64>().ok()?.cmp(&change.old.parse().ok()?))
-    };
+    let compare = |name: &str| member.pending_restart.get(name)?.direction();
     STANDBY_LIMITS.into_iter().find(|name| compare(name) == Some(direction))
 }
 
