@@ -420,6 +420,7 @@ impl Plan {
             backup: self.backup.label.clone(),
             timeline: self.path.timeline,
             needs_all_wal: false,
+            keeps_closed: false,
             must_reach,
         }
     }

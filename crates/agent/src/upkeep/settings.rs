@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use howdah_core::ClusterState;
 use howdah_postgres::error::RequestError;
 
 use crate::context::Context;
@@ -26,17 +27,21 @@ pub async fn run(context: Arc<Context>) {
     }
     context.postgres.context.probe_soon();
     let mut applied = context.node.log.applied();
+    let mut was_closed = context.node.state().backups.is_closed;
 
     loop {
         let in_force = context.settings_version.load(Ordering::Relaxed);
-        let changed =
-            applied.wait_for(|applied| applied.state.settings_history.version() > in_force).await;
+        let is_new = |state: &ClusterState| {
+            state.settings_history.version() > in_force || state.backups.is_closed != was_closed
+        };
+        let changed = applied.wait_for(|applied| is_new(&applied.state)).await;
         let Ok(state) = changed.map(|applied| applied.state.clone()) else { return };
         if let Err(why) = reconfigure(&context).await {
             tracing::debug!(%why, "cannot put the cluster-wide settings in force yet");
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         }
+        was_closed = state.backups.is_closed;
         // Runs the callback for reloads.
         context.node.current_config.send_modify(|_| ());
         let version = state.settings_history.version();

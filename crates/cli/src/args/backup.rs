@@ -79,6 +79,9 @@ pub struct RestoreArgs {
     /// End before a gap in the archive, or without the WAL that only the other store may have
     #[arg(long)]
     pub accept_gap: bool,
+    /// Admit no clients afterwards, until you have checked the data and run `howdah resume`
+    #[arg(long, conflicts_with_all = ["cancel", "discard", "to_dir"])]
+    pub keep_closed: bool,
     /// Leave the cluster as it is, and start a private server with the restored data in this new directory; run it on
     /// a member, as root or as PostgreSQL's user
     #[arg(long, value_name = "DIR", conflicts_with_all = ["cancel", "discard"])]

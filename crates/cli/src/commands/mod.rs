@@ -189,7 +189,7 @@ pub enum Command {
     /// Turn on maintenance mode: PostgreSQL is not started, stopped or promoted automatically
     #[command(after_long_help = "Examples:\n  howdah pause")]
     Pause(pause::WaitArgs),
-    /// Turn off maintenance mode
+    /// Turn off maintenance mode, or admit clients after a restore
     #[command(after_long_help = "Examples:\n  howdah resume")]
     Resume(pause::WaitArgs),
     /// Stop PostgreSQL on a member and keep it stopped

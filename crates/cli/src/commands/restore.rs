@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use howdah_rpc::control::restore_request::Action;
-use howdah_rpc::control::{BackupsRequest, RestoreRequest};
+use howdah_rpc::control::{BackupsRequest, RestorePlan, RestoreRequest};
 
 use super::act::{Confirm, confirm};
 use super::backup::{named_store, report, until_ended};
@@ -24,6 +24,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
         from_backup: args.from.clone().unwrap_or_default(),
         accept_gap: args.accept_gap,
         dry_run: false,
+        keep_closed: args.keep_closed,
         store: named_store(&status, args.store.as_deref())?,
     };
     if args.discard {
@@ -74,16 +75,32 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
     };
     let task = until_ended(global, task).await?;
     let opened = if task.done && !args.discard { until_writable(global).await } else { Ok(()) };
-    // A recovery that ends elsewhere than its plan fails. One to the latest commit can find further WAL.
-    let last_commit = begun
-        .plan
-        .map(|plan| plan.last_commit)
-        .filter(|time| task.done && !args.latest && !time.is_empty());
+    let plan = begun.plan.filter(|_| task.done && global.output == Format::Table);
     let code = report(global, task)?;
-    if let Some(time) = last_commit.filter(|_| global.output == Format::Table) {
-        output::print(&format!("The last restored commit is from {time}.\n"))?;
+    if let Some(plan) = plan {
+        output::print(&outcome(&plan, args.latest))?;
     }
     opened.map(|()| code)
+}
+
+/// A recovery that ends elsewhere than its plan fails. One to the latest commit can find further WAL.
+fn outcome(plan: &RestorePlan, is_latest: bool) -> String {
+    let end = match plan.last_commit.as_str() {
+        _ if is_latest => "The last restored commit is the last one in the archive.".to_owned(),
+        "" => format!(
+            "The data is that of the backup {}, and of the WAL up to the target.",
+            plan.backup
+        ),
+        time => format!("The last restored commit is from {time}."),
+    };
+    let next = match plan.stays_closed {
+        true => format!(
+            "Clients are kept out. Check the data with `howdah psql` on {}, restart the applications, and run `howdah resume`.",
+            plan.member
+        ),
+        false => "Restart the applications, because they may remember removed rows.".to_owned(),
+    };
+    format!("{end}\n{next}\n")
 }
 
 fn action(args: &RestoreArgs) -> Action {

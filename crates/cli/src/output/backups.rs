@@ -92,6 +92,9 @@ pub struct PlanView {
     estimated_ms: Option<u64>,
     keeps_present_data: bool,
     present_data_is_archived: bool,
+    applications: Vec<String>,
+    subscriptions: Vec<String>,
+    stays_closed: bool,
 }
 
 impl From<BackupsResponse> for BackupsView {
@@ -176,6 +179,9 @@ impl From<RestorePlan> for PlanView {
             estimated_ms: Some(it.estimated_ms).filter(|ms| *ms > 0),
             keeps_present_data: it.keeps_present_data,
             present_data_is_archived: it.present_data_is_archived,
+            applications: it.applications,
+            subscriptions: it.subscriptions,
+            stays_closed: it.stays_closed,
         }
     }
 }
@@ -350,6 +356,11 @@ impl PlanView {
                 self.member
             )
         };
+        let applications = match self.stays_closed {
+            true => "kept out until `howdah resume`; restart them before that",
+            false => "admitted at once, unless you add --keep-closed; restart them",
+        };
+        let list = |names: &[String]| (!names.is_empty()).then(|| names.join(", "));
         fields([
             ("Store", self.store.clone()),
             (
@@ -365,6 +376,12 @@ impl PlanView {
             ("Last commit", Some(last)),
             ("Later commits", Some(format!("removed; {archive}"))),
             ("Present data", Some(kept)),
+            ("Applications", Some(applications.to_owned())),
+            ("Connected now", list(&self.applications)),
+            (
+                "Subscriptions",
+                list(&self.subscriptions).map(|names| format!("will be disabled: {names}")),
+            ),
             (
                 "Disk space",
                 Some(format!(

@@ -133,6 +133,7 @@ impl Display for Success {
             Self::Reloaded(reloaded) => reloaded.fmt(f),
             Self::Paused => f.write_str("maintenance mode is on: automatic actions are off"),
             Self::Resumed => f.write_str("maintenance mode is off"),
+            Self::ClientsAdmitted => f.write_str("the restored cluster admits clients"),
             Self::Fenced { member } => write!(f, "{member} is fenced: its PostgreSQL is stopped"),
             Self::Unfenced { member } => {
                 write!(f, "{member} is unfenced: its PostgreSQL is running")

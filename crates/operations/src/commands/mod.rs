@@ -342,7 +342,7 @@ impl Control for ControlService {
 
     async fn restore(&self, request: Request<RestoreRequest>) -> Answer<RestoreResponse> {
         let caller = Caller::from_request(&request);
-        restore::answer(&self.local.node, &caller, request.into_inner()).await.map(Response::new)
+        restore::answer(&self.local, &caller, request.into_inner()).await.map(Response::new)
     }
 
     async fn backup_key(&self, request: Request<BackupKeyRequest>) -> Answer<BackupKeyResponse> {

@@ -1,6 +1,6 @@
 //! Plans a restore of the whole cluster, begins it, cancels it, or deletes the previous data.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use howdah_backup::plan::Request;
 use howdah_backup::worker::flush;
@@ -11,38 +11,44 @@ use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::cluster::standby_cluster::StandbyRefusal;
 use howdah_core::ids::millis;
-use howdah_core::text::Diagnostic;
-use howdah_node::{NodeHandle, clock};
+use howdah_core::text::{Diagnostic, plain};
+use howdah_node::clock;
 use howdah_rpc::access::Caller;
 use howdah_rpc::control::restore_request::Action;
 use howdah_rpc::control::{RestorePlan, RestoreRequest, RestoreResponse};
 use tonic::Status;
 
 use super::backups::{self, BeginTask, conflict, refused};
+use crate::local::Local;
 use crate::runner::{Outcome, Perform, Run};
 
 /// PostgreSQL's limit for the name of a restore point.
 const MAX_NAME: usize = 63;
+const LEADER_LIMIT: Duration = Duration::from_secs(2);
+/// The applications and the subscriptions. Any role can read these columns.
+const OUTSIDE: &str = "SELECT DISTINCT format('%s in %s', concat_ws(' as ', nullif(application_name, ''), usename), datname) \
+    FROM pg_stat_activity WHERE usename <> current_user AND datname IS NOT NULL AND application_name <> 'howdah' ORDER BY 1 LIMIT 10; \
+    SELECT format('%s in %s', subname, datname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
+    WHERE subenabled ORDER BY 1 LIMIT 10";
 
 pub(super) async fn answer(
-    node: &Arc<NodeHandle>,
+    local: &Local,
     caller: &Caller,
     request: RestoreRequest,
 ) -> Result<RestoreResponse, Status> {
+    let node = &local.node;
     let state = node.state();
     if state.is_standby_cluster() {
         return Err(super::refused(OperationError::StandbyCluster(StandbyRefusal::NeedsPrimary)));
     }
-    let begin = |task, runner, destination| {
-        backups::run(node, caller, BeginTask { task, runner, epoch: state.epoch(), destination })
-    };
+
     let (target, undo) = match request.action {
         Some(Action::AtMicros(micros)) => (Target::Time(micros), false),
         Some(Action::ToLsn(lsn)) => (Target::Lsn(Lsn(lsn)), false),
-        Some(Action::ToName(name))
+        Some(Action::ToName(ref name))
             if (1..=MAX_NAME).contains(&name.len()) && !name.contains(char::is_control) =>
         {
-            (Target::Name(name), false)
+            (Target::Name(name.clone()), false)
         }
         Some(Action::Latest(true)) => (Target::Latest, false),
         Some(Action::Undo(true)) => (Target::Latest, true),
@@ -61,7 +67,9 @@ pub(super) async fn answer(
             let facts = node.with_view(|view| view.backup_facts());
             let with_data = facts.into_iter().find(|(_, facts)| facts.has_previous_data);
             let runner = with_data.map_or_else(|| node.me.clone(), |(name, _)| name);
-            let task = begin(StoreTask::Discard, runner, destination).await?;
+            let begin =
+                BeginTask { task: StoreTask::Discard, runner, epoch: state.epoch(), destination };
+            let task = backups::run(node, caller, begin).await?;
             return Ok(RestoreResponse { task: Some(task), ..RestoreResponse::default() });
         }
         _ => {
@@ -74,12 +82,28 @@ pub(super) async fn answer(
     {
         return Err(refused(other.rejection()));
     }
-    let from = Some(request.from_backup).filter(|label| !label.is_empty());
-    let accept_gap = request.accept_gap;
-    let wanted = Request { undo, from, accept_gap, ..Request::new(target) };
-    let preview = Box::pin(preview(node, &wanted, &request.store)).await.map_err(refused)?;
+    let from = Some(request.from_backup.clone()).filter(|label| !label.is_empty());
+    let wanted = Request { undo, from, accept_gap: request.accept_gap, ..Request::new(target) };
+    Box::pin(plan_and_begin(local, caller, &request, &wanted)).await
+}
+
+async fn plan_and_begin(
+    local: &Local,
+    caller: &Caller,
+    request: &RestoreRequest,
+    wanted: &Request,
+) -> Result<RestoreResponse, Status> {
+    let node = &local.node;
+    let state = node.state();
+    let (preview, outside) =
+        tokio::join!(Box::pin(preview(node, wanted, &request.store)), Box::pin(outside(local)));
+    let mut preview = preview.map_err(refused)?;
+    preview.for_log.keeps_closed = request.keep_closed;
     let store = if state.backups.has_two_stores() { preview.offer.store.name.as_str() } else { "" };
-    let plan = Some(shown(&preview, store));
+    let (applications, subscriptions) = outside.unwrap_or_default();
+    let stays_closed = request.keep_closed || state.backups.is_closed;
+    let plan =
+        Some(RestorePlan { applications, subscriptions, stays_closed, ..shown(&preview, store) });
     if request.dry_run {
         return Ok(RestoreResponse { plan, ..RestoreResponse::default() });
     }
@@ -89,13 +113,27 @@ pub(super) async fn answer(
             "{runner} has too little free space beside its data; see --dry-run"
         )));
     }
-    let task = begin(
-        StoreTask::Restore(preview.for_log),
-        preview.runner,
-        preview.offer.store.destination.clone(),
+    let destination = preview.offer.store.destination.clone();
+    let task = StoreTask::Restore(preview.for_log);
+    let task = backups::run(
+        node,
+        caller,
+        BeginTask { task, runner: preview.runner, epoch: state.epoch(), destination },
     )
     .await?;
     Ok(RestoreResponse { plan, task: Some(task), ..RestoreResponse::default() })
+}
+
+/// The applications and the subscriptions of the leader; `None` if it does not answer.
+async fn outside(local: &Local) -> Option<(Vec<String>, Vec<String>)> {
+    let leader = local.node.state().held()?.holder.clone();
+    let session =
+        local.postgres.as_ref()?.roles.client_session(&leader, LEADER_LIMIT).await.ok()?;
+    let mut lists =
+        session.rows(OUTSIDE).await.ok()?.into_iter().map(|rows| {
+            rows.iter().filter_map(|row| row.text(0, "a name").ok()).map(plain).collect()
+        });
+    lists.next().zip(lists.next())
 }
 
 fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {
@@ -115,6 +153,7 @@ fn shown(preview: &Preview<'_>, store: &str) -> RestorePlan {
         estimated_ms: millis(forecast.duration),
         keeps_present_data: !preview.runner_facts.has_previous_data,
         present_data_is_archived: preview.is_archived,
+        ..RestorePlan::default()
     }
 }
 

@@ -16,7 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use howdah_core::Problem;
 use howdah_core::cluster::sync::CommitQuorum;
+use howdah_core::status::Detector;
 use howdah_pgdata::conf::hba::HbaMode;
 use howdah_pgdata::conf::own_files::{self, Unusable};
 use howdah_pgdata::conf::settings::{Dynamic, MemberAddresses, Upstream, sync_names};
@@ -31,6 +33,9 @@ use crate::error::RequestError;
 use crate::proofs::Proofs;
 use crate::server::Server;
 use crate::sessions::Sessions;
+
+/// It replaces the user's lines while a restore keeps the cluster closed.
+const CLOSED_HBA: &str = "host all all all reject";
 
 /// What PostgreSQL's configuration files must contain, and what was written to them last.
 pub struct Configuration {
@@ -168,6 +173,10 @@ impl Configuration {
             settings.ident = adopted_hba::lines(&config.postgresql.data_dir, "pg_ident.conf")?
                 .unwrap_or_default();
         }
+        let state = self.context.state();
+        if state.backups.is_closed {
+            settings.hba = vec![CLOSED_HBA.to_owned()];
+        }
         self.refused.lock().leave_out(&mut settings);
         let mut role_settings = role_settings.clone();
         // These can change while a standby follows the same leader.
@@ -195,6 +204,9 @@ impl Configuration {
             tracing::warn!("{warning}");
         }
         *self.last_derived.lock() = Some(derived);
+        let leads = state.held().is_some_and(|record| record.holder == config.name);
+        let problem = (state.backups.is_closed && leads).then_some(Problem::ClosedAfterRestore);
+        self.context.problems.set(Detector::ClosedAfterRestore, problem);
         if mode != HbaMode::ClientsBlocked {
             self.proofs.set_clients_blocked(0);
         }

@@ -115,6 +115,7 @@ impl Sim {
     pub(crate) fn begin_restore(&mut self, runner: MemberName, target: usize) {
         let wal = self.restores.archive[target].clone();
         let plan = RestorePlan {
+            keeps_closed: false,
             target: Target::Lsn(wal.end.lsn),
             backup: "b".to_owned(),
             timeline: wal.end.timeline,

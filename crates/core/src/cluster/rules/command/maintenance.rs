@@ -12,7 +12,7 @@ use crate::cluster::{ClusterState, EventDetail, LeaseState};
 use crate::ids::{MemberName, WallTime};
 
 /// Requests the start or the end of maintenance mode. While the lease is held, the holder's next renewal
-/// carries this out.
+/// carries this out. The end also opens a cluster that a restore has kept closed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetPause {
     pub paused: bool,
@@ -28,6 +28,9 @@ impl Apply for SetPause {
         let Self { paused, at } = self;
         if paused && let Some(election) = &state.election {
             return Err(Rejection::ElectionOpen(election.epoch));
+        }
+        if !paused {
+            state.backups.is_closed = false;
         }
         if state.pause_wanted == paused {
             return Ok(());

@@ -36,6 +36,9 @@ pub struct Backups {
     pub results: VecDeque<Ended>,
     /// What a restore has changed, until it ends.
     pub restoring: Option<Restoring>,
+    /// Since a restore, no clients are admitted, until an operator has resumed the cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_closed: bool,
 }
 
 impl Backups {
@@ -45,6 +48,7 @@ impl Backups {
         Self {
             key: self.key,
             key_exported: self.key_exported,
+            is_closed: self.is_closed,
             archive: new.archive,
             other_archive: new.other_archive,
             foreign_timeline: new.foreign_timeline,
@@ -157,6 +161,9 @@ pub struct RestorePlan {
     /// The restore fails unless it replays all WAL that a store has received.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_all_wal: bool,
+    /// See [`Backups::is_closed`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_closed: bool,
 }
 
 impl RestorePlan {

@@ -171,6 +171,7 @@ pub enum Success {
     Reloaded(Reloaded),
     Paused,
     Resumed,
+    ClientsAdmitted,
     Fenced {
         member: MemberName,
     },

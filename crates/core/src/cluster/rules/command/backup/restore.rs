@@ -1,7 +1,7 @@
 //! A restore of the whole cluster: it begins, is decided, and is finished (docs/protocol.md, "Backups").
 
 use super::{archive, end, running};
-use crate::cluster::backup::{BackupConflict, Done, Restoring};
+use crate::cluster::backup::{BackupConflict, Done, Restoring, StoreTask};
 use crate::cluster::earlier::Earlier;
 use crate::cluster::history::event::ChangeReason;
 use crate::cluster::lineage::{HistoryConflict, TimelineRecord};
@@ -83,6 +83,10 @@ pub(super) fn finish(
         archive.gap = None;
         archive.needs_backup = true;
     }
+
+    let keeps_closed =
+        matches!(&running(state, id)?.task, StoreTask::Restore(plan) if plan.keeps_closed);
+    state.backups.is_closed |= keeps_closed;
 
     let mut change =
         change_of(state, ChangeKind::Restore, &runner, at, ChangeReason::Restore { position });

@@ -215,6 +215,7 @@ fn a_restore_gets_a_new_timeline_and_the_lease_only_after_the_leader_has_stopped
     let mut state = cluster();
     state.fenced.insert("n3".into());
     let plan = RestorePlan {
+        keeps_closed: false,
         needs_all_wal: false,
         target: Target::Latest,
         backup: "a".into(),
