@@ -84,6 +84,13 @@ fn fetch_command(program: &Path, config: &Path) -> Vec<String> {
         .into()
 }
 
+/// The version of the program, such as `2.55.1`.
+pub async fn version(program: &Path) -> Option<String> {
+    let ended =
+        Tool::at(program.to_owned()).arg("version").with_stall_limit(STALL).run(|_| ()).await;
+    ended.ok()?.stdout.split_whitespace().nth(1).map(str::to_owned)
+}
+
 /// Fails unless the program can archive the stopped cluster in `data_dir`. It writes only to the directory `empty`.
 pub async fn try_out(program: &Path, data_dir: &Path, empty: &Path) -> Result<()> {
     let config = empty.join("pgbackrest.conf");

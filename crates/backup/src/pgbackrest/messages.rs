@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 const KEPT_LINES: usize = 200;
 const WRONG_KEY: &str = "cannot decrypt the archive: check backup.encryption and backup.encryption_key_file, which \
     must be those with which the archive was created";
+const OTHER_VERSION: &str =
+    "the members have different versions of pgBackRest; install the same one on all";
 
 /// The last warnings and errors.
 #[derive(Default)]
@@ -37,13 +39,15 @@ pub fn cause(output: &str) -> String {
     {
         (before, error) = earlier;
     }
-    // `archive-get` logs the cause as a warning.
-    let is_summary = error.trim_end().ends_with("unable to find a valid repository");
+    // `archive-get` and `backup` log the cause as a warning.
+    let is_summary = error.trim_end().ends_with("unable to find a valid repository")
+        || error.contains("unable to find primary cluster");
     let error =
         before.rsplit_once("WARN: ").filter(|_| is_summary).map_or(error, |(_, warning)| warning);
     let text = match error.split_once("HTTP request failed with ") {
         Some((_, http)) => http_error(http),
         None if is_wrong_key(error) => WRONG_KEY.to_owned(),
+        None if error.contains("for greeting key 'version'") => OTHER_VERSION.to_owned(),
         None => innermost(error),
     };
     text.replace(char::is_control, " ")

@@ -143,6 +143,12 @@ impl LocalBackups {
             it.clone(),
             |worker| async move { worker.run_tasks().await },
         );
+        node.spawn_work("version of pgBackRest", it.clone(), |worker| async move {
+            worker.publish_version().await
+        });
+        node.spawn_work("comparison of pages", it.clone(), |worker| async move {
+            Box::pin(worker.compare_pages()).await
+        });
         node.spawn_work("backup server", it, |worker| async move { worker.serve().await });
         Ok(())
     }

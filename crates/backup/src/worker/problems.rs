@@ -86,6 +86,18 @@ impl Worker {
                 Detector::Restoring,
                 backups.restore().map(|run| BackupProblem::Restoring(run.runner.clone())),
             );
+            let of_leader =
+                view.leader().and_then(|leader| view.recent_status(leader)?.backups.as_ref());
+            let versions = view
+                .own
+                .backups
+                .as_ref()
+                .zip(of_leader)
+                .and_then(|(own, other)| own.other_version(other));
+            let other_version = |(own, of_leader): (&String, &String)| {
+                BackupProblem::OtherVersion { own: own.clone(), of_leader: of_leader.clone() }
+            };
+            set(Detector::BackupVersion, versions.map(other_version));
             // The standbys report a leader without the section.
             let mut compared = view
                 .state

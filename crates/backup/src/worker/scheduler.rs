@@ -31,6 +31,9 @@ pub fn why_standby_cannot_back_up(
             "pgBackRest cannot pass a path with a space to the leader, and `postgresql.data_dir` has one",
         );
     }
+    if of_leader.is_some_and(|of_leader| facts.other_version(of_leader).is_some()) {
+        return Some("its version of pgBackRest is not that of the leader");
+    }
     if facts.certificate_name.as_deref() == Some("") {
         return Some("it needs a certificate with a common name to connect to the leader");
     }

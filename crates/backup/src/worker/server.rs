@@ -6,12 +6,12 @@ use std::time::SystemTime;
 use howdah_core::MemberName;
 use howdah_core::cluster::backup::StoreTask;
 use howdah_core::status::ClusterView;
-use howdah_pki::files::stamps;
+use howdah_pki::files::{Stamps, stamps};
 use howdah_rpc::access::Access;
 use tokio::time::sleep;
 
 use super::{TICK, Worker};
-use crate::Engine as _;
+use crate::{Engine as _, pgbackrest};
 
 impl Worker {
     pub(super) async fn serve(&self) {
@@ -38,7 +38,7 @@ impl Worker {
             };
             tokio::select! {
                 () = self.node.until(|view| (wanted(view).as_ref() != Some(&served)).then_some(())) => {}
-                () = self.until_program_is_replaced() => tracing::info!("pgBackRest was replaced; restarting its server"),
+                () = self.until_server_is_outdated() => tracing::info!("pgBackRest was replaced; restarting its server"),
                 why = server => {
                     if std::mem::replace(&mut last_failure, why.0) != last_failure {
                         tracing::warn!(why = last_failure, "cannot serve backups to other members");
@@ -50,19 +50,35 @@ impl Worker {
     }
 
     /// pgBackRest refuses a client of another version. A backup that is running keeps the processes that it has.
-    async fn until_program_is_replaced(&self) {
-        let stamp = || {
-            let program = self.config.program.clone();
-            howdah_os::spawn_blocking(move || {
-                // A name without a directory is searched in `PATH`. Joining leaves an absolute path as it is.
-                let dirs = std::env::var_os("PATH").unwrap_or_default();
-                stamps(std::env::split_paths(&dirs).map(|dir| dir.join(&program)))
-            })
-        };
-        let at_start = stamp().await.ok();
-        while self.node.state().backups.running.is_some() || stamp().await.ok() == at_start {
+    async fn until_server_is_outdated(&self) {
+        self.until_program_is_replaced(self.program_stamp().await).await;
+        self.node.until(|view| view.state.backups.running.is_none().then_some(())).await;
+    }
+
+    /// Tells the other members which version of pgBackRest this one has.
+    pub(super) async fn publish_version(&self) {
+        loop {
+            let stamp = self.program_stamp().await;
+            let version = pgbackrest::version(&self.config.program).await;
+            self.publish(|facts| facts.version = version);
+            self.until_program_is_replaced(stamp).await;
+        }
+    }
+
+    async fn until_program_is_replaced(&self, stamp: Option<Stamps>) {
+        while self.program_stamp().await == stamp {
             sleep(TICK * 5).await;
         }
+    }
+
+    async fn program_stamp(&self) -> Option<Stamps> {
+        let program = self.config.program.clone();
+        let read = move || {
+            // A name without a directory is searched in `PATH`. Joining leaves an absolute path as it is.
+            let dirs = std::env::var_os("PATH").unwrap_or_default();
+            stamps(std::env::split_paths(&dirs).map(|dir| dir.join(&program)))
+        };
+        howdah_os::spawn_blocking(read).await.ok()
     }
 
     fn certificate_expiry(&self) -> Option<[SystemTime; 2]> {

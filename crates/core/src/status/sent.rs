@@ -148,6 +148,9 @@ pub struct BackupFacts {
     pub free_bytes: u64,
     /// The common name in this member's certificate, by which pgBackRest admits it; empty if there is none.
     pub certificate_name: Option<String>,
+    /// The version of pgBackRest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
     /// The id of the task that this member runs, and how far it has got.
     pub progress: Option<(u64, crate::cluster::backup::progress::TaskProgress)>,
 }
@@ -169,6 +172,11 @@ pub struct StoreFacts {
 }
 
 impl BackupFacts {
+    /// This member's version of pgBackRest and the other's, if they are known to differ.
+    pub fn other_version<'a>(&'a self, other: &'a Self) -> Option<(&'a String, &'a String)> {
+        self.version.as_ref().zip(other.version.as_ref()).filter(|(own, other)| own != other)
+    }
+
     pub fn stores(&self) -> impl Iterator<Item = &StoreFacts> {
         [&self.first].into_iter().chain(&self.second)
     }
