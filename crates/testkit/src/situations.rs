@@ -10,6 +10,7 @@ use howdah_core::cluster::history::journal::OutageCause;
 use howdah_core::cluster::support::{Support, Terms};
 use howdah_core::member::view::WaitingCommits;
 use howdah_core::status::problem::{VacuumObstacle, Volume, VolumeState};
+use howdah_core::status::{BackupFacts, StoreFacts};
 use howdah_core::status::{
     Blocker, BlockerState, ClientSession, Clients, Delay, MemberState, Reported, Usage,
 };
@@ -222,6 +223,14 @@ fn back_up(it: &mut Situation, hours_ago: u64) {
     };
     let result = Ok(Done::BackedUp { label: "F".into(), stored_bytes: 12 << 30 });
     it.state.backups.results.push_back(Ended { run, at, result });
+    let first = StoreFacts {
+        destination: "s3://backups".into(),
+        can_use_store: true,
+        ..StoreFacts::default()
+    };
+    it.status("n1", |status| {
+        status.backups = Some(BackupFacts { first, ..BackupFacts::default() })
+    });
     it.state.backups.archive = Some(Archive {
         destination: "s3://backups".into(),
         segment_size: 16 << 20,

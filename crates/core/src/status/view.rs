@@ -13,7 +13,7 @@ use crate::cluster::history::journal::{OutageCause, WriteRefusal};
 use crate::cluster::operation::{OperationError, Success};
 use crate::cluster::rules::peer::PeerView;
 use crate::cluster::sync::Standby;
-use crate::ids::{BootInstant, Epoch, Incarnation, Lsn, MemberName};
+use crate::ids::{BootInstant, Epoch, Incarnation, Lsn, MemberName, WallTime};
 use crate::member::reason::Reason;
 use crate::member::view::WaitingCommits;
 
@@ -283,6 +283,21 @@ impl<'a> ClusterView<'a> {
         facts.is_some_and(|facts| {
             facts.can_use_store && facts.archive_error.is_none() && !facts.is_slow
         }) && !self.state.backups.catches_up(archive)
+    }
+
+    /// The earliest time from which each later one can be restored now. A store counts only while a member can read it, and it gets the WAL.
+    pub fn recoverable_since(&self) -> Option<WallTime> {
+        let is_usable = |archive: &&Archive| {
+            let mut all = self
+                .state
+                .members
+                .keys()
+                .filter_map(|name| self.store_facts(name, &archive.destination));
+            all.clone().any(|facts| facts.can_use_store)
+                && all.all(|facts| facts.archive_error.is_none())
+        };
+        let usable = self.state.backups.archives().filter(is_usable);
+        usable.filter_map(|archive| archive.recoverable_since).filter(|since| since.0 > 0).min()
     }
 
     /// The facts of the members whose status is recent, and which have a section `backup`.

@@ -48,11 +48,7 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>) {
         "When the last segment was archived",
         archive.map(|archive| archive.archived_at),
     );
-    time(
-        "recoverable_since",
-        "Earliest time that can be restored",
-        archive.and_then(|archive| archive.recoverable_since),
-    );
+    time("recoverable_since", "Earliest time that can be restored", view.recoverable_since());
     gauge(
         "howdah_wal_archive_pending_files",
         "Complete segments that are not archived yet",

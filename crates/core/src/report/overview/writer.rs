@@ -200,13 +200,12 @@ impl ClusterView<'_> {
                     Level::Info,
                 )
             }));
-            facts.extend(archive.recoverable_since.filter(|since| since.0 > 0).map(|since| {
-                fact(
-                    "Recoverable",
-                    format!("any moment of the last {}", duration(now.since(since))),
-                    Level::Ok,
-                )
-            }));
+            if let Some(since) = self.recoverable_since() {
+                let text = format!("any moment of the last {}", duration(now.since(since)));
+                facts.push(fact("Recoverable", text, Level::Ok));
+            } else if archive.recoverable_since.is_some_and(|since| since.0 > 0) {
+                facts.push(fact("Recoverable", "unknown, because the store fails", Level::Warning));
+            }
             facts.push(fact("Restore drill", drill.0, drill.1));
         } else {
             facts.push(fact("Backups", "none are configured in Howdah", Level::Ok));
