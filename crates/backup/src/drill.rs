@@ -1,9 +1,12 @@
 //! A restore drill: recovers a backup in a directory of its own, and checks the result with a private server.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use howdah_core::cluster::backup::progress::Phase;
+use howdah_pgdata::data::empty_pages::{
+    empty_among, pages_where, relation_files, was_written_before,
+};
 use howdah_pgdata::session;
 use howdah_pgdata::tool::{Tool, ToolError};
 use jiff::Timestamp;
@@ -42,12 +45,38 @@ pub async fn run(
         let began = Instant::now();
         let last_commit = private::restore(site, plan, (&root, Path::new(SOCKETS))).await?;
         let recovery = began.elapsed();
+        compare_pages(site, plan, private::data_dir(&root)).await?;
         check(site, &private::data_dir(&root), superuser).await?;
         Ok(Drilled { last_commit, recovery })
     };
     let result = drill.await;
     clean(site.data_dir).await?;
     result
+}
+
+/// Fails if a page is empty in the copy, although this member has not changed it since the target (rule R6).
+async fn compare_pages(site: &Site<'_, impl Engine>, plan: &Plan, copy: PathBuf) -> Result<()> {
+    let (own, major) = (site.data_dir.to_owned(), site.install.major);
+    let end = plan.for_log().must_reach;
+    site.meter.set(Phase::CheckingData, 0.0);
+    let find = move || -> Result<Option<PathBuf>> {
+        for file in relation_files(&copy, major)? {
+            let empty = empty_among(&copy.join(&file), 0..)?;
+            if !pages_where(&own.join(&file), empty, |header| was_written_before(header, end))?
+                .is_empty()
+            {
+                return Ok(Some(file));
+            }
+        }
+        Ok(None)
+    };
+    let Some(file) = howdah_os::spawn_blocking(find).await?? else { return Ok(()) };
+    let label = &plan.backup.label;
+    site.engine.remember_missing_pages(label).await;
+    Err(BackupError(format!(
+        "{label} lacks rows: a page of {} is empty, but has contents on this member",
+        file.display()
+    )))
 }
 
 async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Result<()> {

@@ -136,6 +136,8 @@ pub trait Engine: Sync {
         &self,
         gaps: &BTreeSet<String>,
     ) -> impl Future<Output = Result<Option<String>>> + Send;
+    /// Lets the store remember that this backup may lack pages.
+    fn remember_missing_pages(&self, label: &str) -> impl Future<Output = ()> + Send;
     /// Removes all but the newest full backups, and what depends on the removed ones.
     fn expire(&self, keep_full: usize) -> impl Future<Output = Result<()>> + Send;
     fn tablespaces(&self, label: &str) -> impl Future<Output = Result<Vec<Tablespace>>> + Send;

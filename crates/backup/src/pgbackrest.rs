@@ -359,6 +359,10 @@ impl Engine for PgBackRest {
         Ok(new)
     }
 
+    async fn remember_missing_pages(&self, label: &str) {
+        self.annotate(label, info::LACKS_PAGES, "y").await;
+    }
+
     async fn expire(&self, keep_full: usize) -> Result<()> {
         let tool = self
             .accepting_page_errors("expire")

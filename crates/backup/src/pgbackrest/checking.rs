@@ -15,7 +15,7 @@ const MAX_RECORDED: usize = 1000;
 
 impl PgBackRest {
     /// An empty value removes the annotation.
-    async fn annotate(&self, label: &str, key: &str, value: &str) {
+    pub(super) async fn annotate(&self, label: &str, key: &str, value: &str) {
         let tool = self.command("annotate").arg(format!("--set={label}"));
         let tool = tool.arg(format!("--annotation={key}={value}")).with_stall_limit(STALL);
         if let Err(why) = self.output(tool).await {

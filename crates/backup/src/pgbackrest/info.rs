@@ -24,6 +24,8 @@ pub(super) const FAILED_VERIFICATION: &str = "failed-verification";
 pub(super) const PAGES_ARE_INTACT: &str = "pages-are-intact";
 /// The key of the annotation of each backup that has kept no file merely because of its time.
 pub(super) const COMPARES_CONTENTS: &str = "compares-contents";
+/// The key of the annotation of a backup that has empty pages in place of others, or whose member had them.
+pub(super) const LACKS_PAGES: &str = "lacks-pages";
 /// The keys of annotations that list segments of the whole archive.
 pub(super) const DAMAGED_WAL: &str = "damaged-wal";
 pub(super) const MISSING_WAL: &str = "missing-wal";
@@ -135,7 +137,10 @@ impl Set {
                 Flaw::DamagedPages,
                 self.error == Some(true) && !self.annotation.contains_key(PAGES_ARE_INTACT),
             ),
-            (Flaw::MayLackPages, self.has_trusted_times()),
+            (
+                Flaw::MayLackPages,
+                self.has_trusted_times() || self.annotation.contains_key(LACKS_PAGES),
+            ),
             (Flaw::FailedVerification, self.annotation.contains_key(FAILED_VERIFICATION)),
         ];
         let timeline = Timeline(u32::from_str_radix(self.archive.stop.get(..8)?, 16).ok()?);

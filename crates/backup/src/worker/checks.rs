@@ -36,6 +36,7 @@ impl Worker {
             self.publish_store(|facts| facts.can_use_store = backups.is_ok());
             if let Ok(backups) = &backups {
                 self.report(Detector::DamagedPages, self.damaged_pages(backups));
+                self.mark_backups_of_lacking_data(backups).await;
             }
             // Report only the second failure in a row, and not on the leader, whose archiver reports it.
             let must_report = has_failed && self.node.with_view(own_epoch).is_none();

@@ -6,6 +6,7 @@ mod checks;
 pub mod election;
 mod first_data;
 mod heartbeat;
+mod missing_pages;
 pub mod new_data;
 mod opening;
 pub mod preview;

@@ -3,6 +3,7 @@
 pub mod adopt;
 pub mod control;
 pub mod datadir;
+pub mod empty_pages;
 pub mod identity;
 pub mod kept_log;
 pub mod layout;

@@ -25,8 +25,11 @@ pub(crate) async fn report(postgres: &LocalPostgres, has_new_failure: bool) {
     };
     if let Ok(problem) = howdah_os::spawn_blocking(check).await {
         let problems = &postgres.context.problems;
-        let of_backups =
-            [Detector::DamagedPages, Detector::SecondStore(Box::new(Detector::DamagedPages))];
+        let of_backups = [
+            Detector::DamagedPages,
+            Detector::MissingPages,
+            Detector::SecondStore(Box::new(Detector::DamagedPages)),
+        ];
         let is_damaged =
             problem.is_some() || of_backups.into_iter().any(|detector| problems.has(detector));
         postgres.checks.update_findings(|findings| findings.set(Unfit::DamagedPages, is_damaged));

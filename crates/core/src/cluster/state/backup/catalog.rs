@@ -28,7 +28,7 @@ pub struct Backup {
 pub enum Flaw {
     /// A restore compares the checksums itself, so it can be tried without harm.
     FailedVerification,
-    /// A version before 0.7.0 has taken it, and has trusted the times of files. Nothing shows whether pages are missing.
+    /// A version before 0.7.0 has taken it, and has trusted the times of files; or a comparison has found empty pages in it, or on its member.
     MayLackPages,
     /// The member had pages with an invalid checksum. A restore succeeds, and brings them back.
     DamagedPages,

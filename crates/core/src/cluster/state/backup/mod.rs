@@ -394,4 +394,14 @@ pub enum BackupProblem {
         member: MemberName,
         label: String,
     },
+    /// This file has an empty page that has contents on the `other` member.
+    MissingPages {
+        file: String,
+        other: MemberName,
+    },
+    /// The versions of pgBackRest on this member and on the leader.
+    OtherVersion {
+        own: String,
+        of_leader: String,
+    },
 }

@@ -100,6 +100,18 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "check its disk, replace its data with `howdah reinit {name}`, and run \
              `howdah backup run --full --member {name}`"
         }
+        /// See [Missing pages](backups.md#missing-pages).
+        MissingPages = "missing_pages", Error, [PerMember], Problem::Backup(Backup::MissingPages { file, other: name }) => {
+            "its data lacks rows: a page of {file} is empty, but has contents on {name}",
+            "if it leads, run `howdah switchover --candidate {name}` at once; then run `howdah backup run --full --member {name}`, and \
+             `howdah reinit {member}`"
+        }
+        /// With `backup.host`, archiving stops, too, while the leader's version is not that of the host.
+        OtherPgBackRest = "other_pgbackrest", Warning, [PerMember],
+        Problem::Backup(Backup::OtherVersion { own: version, of_leader: other }) => {
+            "it has pgBackRest {version}, but the leader has {other}, so it cannot take backups",
+            "install the same version on all members; meanwhile, another standby or the leader takes the backups"
+        }
         VerificationFailed = "verification_failed", Error, [PerCluster],
         Problem::Backup(Backup::Failed { task: StoreTask::Verify, cause }) => {
             "the last verification of the backups failed ({cause})",
