@@ -10,6 +10,7 @@ pub use end::End;
 use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw, Reach, Segments};
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{RestorePlan, Target};
+use howdah_core::safety_rules::safety_rules;
 use howdah_core::{Lsn, Position, Timeline, WallTime};
 pub use reader::Reader;
 pub(crate) use sample::Sample;
@@ -410,6 +411,7 @@ impl Plan {
         // The data is consistent only after the record that ends the backup.
         let end_of_backup = Lsn(self.backup.stop.lsn.0.saturating_sub(1));
         let must_reach = match self.target {
+            Target::Time(_) if !safety_rules().restore_ends_at_plan => Lsn(0),
             Target::Time(_) => self.end.last_timed.unwrap_or_default().max(end_of_backup),
             Target::Lsn(lsn) => lsn,
             Target::Name(_) => self.end.stop.unwrap_or_default(),

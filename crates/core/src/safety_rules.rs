@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S13, W1 to W5, P1, P2, R1, R2, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13, W1 to W5, P1, P2, R1 to R3, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -191,6 +191,10 @@ rules! {
     store_matches_log,
     /// A store that cannot provide a restore may still have commits that the other one lacks (R2).
     all_stores_count,
+    /// A recovery gets the position that its plan has found, and not the time (R3).
+    restore_ends_at_plan,
+    /// A backup keeps a file of an earlier one only if its contents are the same.
+    backup_compares_contents,
 }
 
 /// The rules in force: all of them.

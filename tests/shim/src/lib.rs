@@ -2,7 +2,8 @@
 //!
 //! The file that `TEST_SYNC_FILE` names specifies what happens. `slow MILLISECONDS` delays each `fsync` and `fdatasync`,
 //! and `fail` lets them return EIO without syncing. With `tear`, each `write` and `pwrite` to a file stores only the
-//! first half of the data, and returns EIO; messages on standard output and standard error stay complete. Without the
+//! first half of the data, and returns EIO; messages on standard output and standard error stay complete. With
+//! `ahead PID` and the variable `TEST_CLOCK`, the time of day is an hour later for this process. Without the
 //! file, or with any other content, the functions behave as in libc. The library allocates no memory, because it can be
 //! called at any point, also between fork and exec.
 
@@ -23,6 +24,8 @@ enum Mode {
     Slow(c_long),
     Fail,
     Tear,
+    /// The clock of the process with this id is ahead.
+    Ahead(libc::pid_t),
 }
 
 const NAME: &CStr = c"TEST_SYNC_FILE";
@@ -46,6 +49,9 @@ fn read_mode() -> Mode {
     };
     let read = usize::try_from(read).unwrap_or(0);
     let text = std::str::from_utf8(&text[..read]).unwrap_or_default().trim();
+    if let Some(Ok(pid)) = text.strip_prefix("ahead ").map(str::parse) {
+        return Mode::Ahead(pid);
+    }
     match text.strip_prefix("slow ") {
         Some(number) => {
             number.parse().map_or(Mode::Normal, |ms: c_long| Mode::Slow(ms.min(MAX_DELAY_MS)))
@@ -59,7 +65,7 @@ fn read_mode() -> Mode {
 /// Makes the system call, after a delay if the file specifies one, or fails without making it.
 fn sync(call: c_long, fd: c_int) -> c_int {
     match read_mode() {
-        Mode::Normal | Mode::Tear => {}
+        Mode::Normal | Mode::Tear | Mode::Ahead(_) => {}
         Mode::Slow(ms) => {
             let time = libc::timespec { tv_sec: ms / 1000, tv_nsec: ms % 1000 * 1_000_000 };
             // A process that waits for a disk is not in `nanosleep`, which PostgreSQL uses when it polls.
@@ -87,6 +93,28 @@ pub extern "C" fn fsync(fd: c_int) -> c_int {
 #[unsafe(no_mangle)]
 pub extern "C" fn fdatasync(fd: c_int) -> c_int {
     sync(libc::SYS_fdatasync, fd)
+}
+
+/// Replaces `gettimeofday` of libc, from which PostgreSQL takes the times of commits.
+///
+/// # Safety
+/// As for libc's function.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn gettimeofday(time: *mut libc::timeval, _zone: *mut c_void) -> c_int {
+    let mut now = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the name is a string, `now` is valid, and the caller guarantees that `time` is valid or null.
+    unsafe {
+        libc::clock_gettime(libc::CLOCK_REALTIME, &raw mut now);
+        // The function is called too often for other tests to read the file each time.
+        let may_jump = !libc::getenv(c"TEST_CLOCK".as_ptr()).is_null();
+        if may_jump && matches!(read_mode(), Mode::Ahead(pid) if pid == libc::getpid()) {
+            now.tv_sec += 3600;
+        }
+        if let Some(time) = time.as_mut() {
+            *time = libc::timeval { tv_sec: now.tv_sec, tv_usec: now.tv_nsec / 1000 };
+        }
+    }
+    0
 }
 
 /// Whether the file specified `tear` when it was last read.

@@ -49,6 +49,11 @@ impl Disks {
         self.set_delay(index, self.usual_delay)
     }
 
+    /// A statement after which the clock of its session on this member is an hour ahead. The member needs the variable `TEST_CLOCK`.
+    pub fn clock_jump(&self, index: usize) -> String {
+        format!("COPY (SELECT 'ahead ' || pg_backend_pid()) TO '{}'", self.files[index].display())
+    }
+
     /// Delays each `fsync` from now on.
     pub fn set_delay(&self, index: usize, delay: Duration) -> Result<()> {
         self.set_behavior(index, &format!("slow {}", delay.as_millis()))

@@ -3,12 +3,14 @@
 // tier: deploy
 // needs: pgbackrest
 
+mod applications;
 mod archive;
 mod history;
 mod locked;
 mod promise;
 mod proofs;
 mod quiet;
+mod random;
 mod restore;
 mod schedules;
 mod state_at_target;

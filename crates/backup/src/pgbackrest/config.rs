@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use howdah_config::Secret;
 use howdah_config::sections::backup::{BackupConfig, S3Key, Store};
+use howdah_core::safety_rules::safety_rules;
 use howdah_pgdata::data::SideFile;
 use howdah_pki::Paths;
 
@@ -96,7 +97,10 @@ impl Local {
             // pgBackRest finds unchanged files by their times on the primary, even if it copies them from a standby. The previous
             // backup, or the interrupted one that it resumes, can then have an older copy than that time suggests, which only the WAL
             // of that backup would repair. `delta` compares the contents instead.
-            ("delta".to_owned(), "y".to_owned()),
+            (
+                "delta".to_owned(),
+                if safety_rules().backup_compares_contents { "y" } else { "n" }.to_owned(),
+            ),
             ("annotation".to_owned(), format!("{COMPARES_CONTENTS}=y")),
         ];
         if let Some(primary) = &order.primary {

@@ -7,11 +7,12 @@ mod probes;
 mod stores;
 mod world;
 
-use anyhow::{Context, Result};
-use futures::{StreamExt as _, TryStreamExt as _};
+use anyhow::Result;
 use howdah_tests::seeded_rng::number;
 use probes::Tally;
 use world::World;
+
+use super::random;
 
 /// The changes before the first restore. One more can come before each further one.
 const FIRST_CHANGES: usize = 5;
@@ -32,18 +33,8 @@ async fn run_history(seed: u64, restores: u64) -> Result<Tally> {
 /// `make long RUN=promise` runs it with more histories. With `RULE_OFF`, the members lack that safety rule, and it must fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_returns_what_the_stores_have_or_is_refused() -> Result<()> {
-    let (first, restores) = (number("SEED").unwrap_or(1), number("RESTORES").unwrap_or(3));
-    let history = |seed| {
-        // The harness blocks while it runs a command.
-        let handle = tokio::runtime::Handle::current();
-        let run = move || {
-            handle.block_on(run_history(seed, restores)).with_context(|| format!("SEED={seed}"))
-        };
-        async move { tokio::task::spawn_blocking(run).await? }
-    };
-    let seeds = futures::stream::iter(first..first + number("HISTORIES").unwrap_or(1));
-    let parallel = usize::try_from(number("PARALLEL").unwrap_or(1))?;
-    let tallies: Vec<Tally> = seeds.map(history).buffer_unordered(parallel).try_collect().await?;
+    let restores = number("RESTORES").unwrap_or(3);
+    let tallies = random::histories(1, move |seed| run_history(seed, restores)).await?;
     let sum = |count: fn(&Tally) -> u32| tallies.iter().map(count).sum::<u32>();
     let (restored, refused) = (sum(|tally| tally.restored), sum(|tally| tally.refused));
     eprintln!(

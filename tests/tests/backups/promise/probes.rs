@@ -4,8 +4,9 @@ use anyhow::{Context, Result, bail, ensure};
 use howdah_tests::{Cluster, backups, wait_for};
 use jiff::Timestamp;
 
+use super::super::random::options_for;
 use super::super::{ROWS, query_private_server, sql};
-use super::world::{World, options_for, section};
+use super::world::{World, section};
 
 #[derive(Default)]
 pub(super) struct Tally {

@@ -3,9 +3,10 @@
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::BackupsRequest;
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Options, wait_for};
+use howdah_tests::{Cluster, wait_for};
 
-use super::super::{ROWS, options, sql, start};
+use super::super::random::options_for;
+use super::super::{ROWS, sql, start};
 use super::stores::{Fault, Store};
 
 pub(super) struct Moment {
@@ -23,19 +24,6 @@ pub(super) struct World {
     pub moments: Vec<Moment>,
     /// The last moment before the last restore of the cluster.
     pub before_restore: Option<usize>,
-}
-
-/// The options of the members, which may lack a safety rule.
-pub(super) fn options_for(members: u16) -> Options {
-    let rule = std::env::var("RULE_OFF").map(|rule| ("HOWDAH_TEST_RULE_OFF".to_owned(), rule));
-    let extra = options(members).extra;
-    Options {
-        members,
-        witness: members > 1,
-        extra,
-        env: rule.into_iter().collect(),
-        ..Options::asynchronous()
-    }
 }
 
 /// The lines of the section `backup`.
