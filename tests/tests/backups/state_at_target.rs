@@ -108,8 +108,10 @@ async fn a_closed_cluster_admits_no_client_until_it_is_resumed() -> Result<()> {
 #[tokio::test]
 async fn a_copy_runs_no_jobs_and_leaves_out_what_its_machine_lacks() -> Result<()> {
     let old = cluster_with("original", 1, &[]).await?;
+    sql(&old, "CREATE DATABASE jobs").await?;
+    let create = "CREATE SCHEMA cron; CREATE TABLE cron.job AS SELECT id::int8 jobid, id > 1 active FROM generate_series(1, 3) id";
+    printed(old.members[0].psql_command(create).args(["-d", "jobs"]))?;
     for statement in [
-        "CREATE SCHEMA cron; CREATE TABLE cron.job AS SELECT id::int8 jobid, id > 1 active FROM generate_series(1, 3) id",
         "ALTER SYSTEM SET shared_buffers = '8000GB'",
         "ALTER SYSTEM SET shared_preload_libraries = absent, pg_stat_statements",
         "ALTER SYSTEM SET work_mem = '7MB'",
@@ -126,13 +128,14 @@ async fn a_copy_runs_no_jobs_and_leaves_out_what_its_machine_lacks() -> Result<(
     backups::configure(&mut new, &[&destination, "bootstrap: { time: latest }"])?;
     new.start(0)?;
     new.settle().await?;
-    let values = "SELECT current_setting('shared_preload_libraries'), current_setting('work_mem'), count(*) FROM cron.job WHERE active";
-    ensure!(sql(&new, values).await? == "\"pg_stat_statements\"|7MB|0");
+    let values = "SELECT current_setting('shared_preload_libraries'), current_setting('work_mem')";
+    ensure!(sql(&new, values).await? == "\"pg_stat_statements\"|7MB");
     ensure!(
         new.members[0]
             .log()
             .contains("shared_buffers in the restored postgresql.auto.conf is left out")
     );
+    new.howdah(&["edit-config", "--yes", "-p", "cron.database_name=jobs"])?;
     new.wait_for_problem(0, "WHERE jobid IN (2, 3)").await?;
     old.passed();
     new.check_logs()

@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use howdah_pgdata::conf::file::ConfFile;
-use howdah_pgdata::conf::{adopted_values, own_files};
+use howdah_pgdata::conf::own_files;
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::files::{self, FileError, IoContext as _};
 use howdah_pgdata::install::Install;
@@ -23,6 +23,8 @@ const ADJUST: &str = "\
         RETURNING datname LOOP RAISE WARNING 'howdah keeps %', it.datname; END LOOP; \
     FOR it IN UPDATE pg_subscription SET subenabled = false WHERE subenabled \
         RETURNING oid, subname LOOP RAISE WARNING 'howdah disables % %', it.oid, it.subname; END LOOP;";
+const LIST_DATABASES: &str = "FOR it IN SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 \
+    LOOP RAISE WARNING 'howdah %', it.datname; END LOOP;";
 const DISABLE_JOBS: &str = "IF to_regclass('cron.job') IS NOT NULL THEN \
     FOR it IN UPDATE cron.job SET active = false WHERE active RETURNING jobid LOOP RAISE WARNING 'howdah %', it.jobid; END LOOP; END IF;";
 /// They override the settings of the database and of the role.
@@ -88,19 +90,7 @@ pub async fn adjust(
     let list = |xids: &[u32]| xids.iter().map(u32::to_string).collect::<Vec<_>>().join(",");
     let block = ADJUST.replace("IRREVERSIBLE", &list(&drops.irreversible));
     let block = block.replace("INTACT", &list(&drops.reversible));
-    let mut results = None;
-    for database in DATABASES {
-        if results.is_none() {
-            results = run(install, data_dir, database, &block).await?;
-        }
-    }
-    let none = || {
-        RequestError::Failed(format!(
-            "the restored data has none of the databases {}",
-            DATABASES.join(", ")
-        ))
-    };
-    for result in results.ok_or_else(none)? {
+    for result in run_on_shared_catalogs(install, data_dir, &block).await? {
         if let Some(database) = result.strip_prefix("lacks ") {
             return Err(RequestError::Failed(format!(
                 "the database {database} was being dropped while the backup was taken, so the backup may lack its files; choose an \
@@ -124,24 +114,26 @@ pub async fn adjust(
     Ok(())
 }
 
-/// Disables the jobs of pg_cron, which the original cluster may still run.
+/// Disables the jobs of pg_cron, which the original cluster may still run. Only a parameter says which database has them, and the new
+/// cluster can set it at any time, so all are examined.
 pub async fn disable_jobs(install: &Install, data_dir: &Path) -> Result<(), RequestError> {
-    let mut database = "postgres".to_owned();
-    for file in ["postgresql.conf", "howdah.conf", "postgresql.auto.conf"] {
-        database = adopted_values::values_in(&data_dir.join(file))?
-            .remove("cron.database_name")
-            .unwrap_or(database);
+    for database in run_on_shared_catalogs(install, data_dir, LIST_DATABASES).await? {
+        // A database that cannot be used, for example without its locale, must not prevent the restore of the others.
+        let disabled = run(install, data_dir, &database, DISABLE_JOBS).await;
+        let disabled = disabled
+            .inspect_err(|why| tracing::warn!(%why, database, "cannot look for jobs of pg_cron"));
+        let ids = disabled.ok().flatten().unwrap_or_default();
+        if !ids.is_empty() {
+            let jobs = ids.join(", ");
+            tracing::warn!(
+                database,
+                jobs,
+                "the restore has disabled jobs of pg_cron; `howdah doctor` says how to continue"
+            );
+        }
+        ids.iter().try_for_each(|id| Disabled::Jobs.add(data_dir, id))?;
     }
-    let jobs = run(install, data_dir, &database, DISABLE_JOBS).await?.unwrap_or_default();
-    if !jobs.is_empty() {
-        let jobs = jobs.join(", ");
-        tracing::warn!(
-            database,
-            jobs,
-            "the restore has disabled jobs of pg_cron; `howdah doctor` says how to continue"
-        );
-    }
-    Ok(jobs.iter().try_for_each(|id| Disabled::Jobs.add(data_dir, id))?)
+    Ok(())
 }
 
 /// Turns the lines of the data's own configuration files into comments with which PostgreSQL would not start on this machine.
@@ -154,6 +146,22 @@ pub async fn leave_out_unusable(install: &Install, data_dir: &Path) -> Result<()
         tracing::warn!("{} in the restored {file} is left out: {}", line.name, line.cause);
     }
     Ok(())
+}
+
+async fn run_on_shared_catalogs(
+    install: &Install,
+    data_dir: &Path,
+    block: &str,
+) -> Result<Vec<String>, RequestError> {
+    for database in DATABASES {
+        if let Some(results) = run(install, data_dir, database, block).await? {
+            return Ok(results);
+        }
+    }
+    Err(RequestError::Failed(format!(
+        "the restored data has none of the databases {}",
+        DATABASES.join(", ")
+    )))
 }
 
 /// Runs a block of PL/pgSQL in single-user mode, and returns its warnings. `None` if there is no such database.
@@ -184,7 +192,8 @@ async fn run(
     );
     let server =
         install.tool("postgres").with_environment().arg("--single").arg("-D").arg(data_dir);
-    let server = server.path_arg("--data_directory", data_dir).args(args).args(ARGS).arg(database);
+    let server =
+        server.path_arg("--data_directory", data_dir).args(args).args(ARGS).args(["--", database]);
     let mut results = Vec::new();
     let mut errors = String::new();
     let on_line = |line: &str| {
