@@ -7,8 +7,9 @@ use howdah_core::cluster::backup::progress::Phase;
 use howdah_pgdata::data::empty_pages::{
     empty_among, pages_where, relation_files, was_written_before,
 };
-use howdah_pgdata::session;
+use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::tool::{Tool, ToolError};
+use howdah_pgdata::{files, session};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
@@ -80,6 +81,10 @@ async fn compare_pages(site: &Site<'_, impl Engine>, plan: &Plan, copy: PathBuf)
 }
 
 async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Result<()> {
+    // This rolls back the prepared transactions, for whose locks the check would wait for ever.
+    for file in entries(&dir.join("pg_twophase"))? {
+        files::remove_if_there(&file)?;
+    }
     let server = site.install.tool("postgres").arg("-D").arg(dir).arg("--fsync=off");
     let client = |name: &str| {
         let tool = site.install.tool(name).in_dir(dir).env("PGHOST", SOCKETS);

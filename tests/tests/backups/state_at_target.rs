@@ -6,9 +6,9 @@ use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Result, ensure};
 use howdah_tests::cluster::printed;
-use howdah_tests::{Cluster, backups, wait_for};
+use howdah_tests::{Cluster, Options, backups, wait_for};
 
-use super::{ROWS, cluster_with, insert, options, query_private_server, restore, sql};
+use super::{ROWS, cluster_with, insert, options, query_private_server, restore, sql, start};
 
 const IN_SHOP: &str = "SELECT datconnlimit FROM pg_database WHERE datname = 'shop'";
 
@@ -200,5 +200,15 @@ async fn empty_pages_are_found_in_a_backup_and_in_a_member() -> Result<()> {
     .await?;
     cluster.reinit(&names[1]).await?;
     cluster.wait_for_no_problem(standby).await?;
+    cluster.check_logs()
+}
+
+#[tokio::test]
+async fn a_drill_does_not_wait_for_a_prepared_transaction() -> Result<()> {
+    let dcs = ", postgresql: { parameters: { max_prepared_transactions: 1 } }".to_owned();
+    let mut cluster = Cluster::new("prepared", Options { dcs, ..options(1) })?;
+    start(&mut cluster, &[]).await?;
+    sql(&cluster, "BEGIN; ALTER TABLE t ADD note text; PREPARE TRANSACTION 'open'").await?;
+    cluster.howdah(&["backup", "drill"])?;
     cluster.check_logs()
 }
