@@ -41,13 +41,19 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
             &Confirm::Yes,
             args.yes,
         )?;
-    } else if !args.cancel && (args.dry_run || !args.yes) {
+    } else if !args.cancel && (args.dry_run || !args.yes || args.keep_closed) {
         let plan = client
             .restore(RestoreRequest { dry_run: true, ..request.clone() })
             .await?
             .into_inner()
             .plan;
-        let view = PlanView::from(plan.unwrap_or_default());
+        let plan = plan.unwrap_or_default();
+        // A member ignores a field of the request that it does not know.
+        if args.keep_closed && !plan.stays_closed {
+            let text = "the members run an earlier version, which cannot keep clients out; run `howdah restart --agents` first";
+            return Err(Failure::Refused(text.to_owned()));
+        }
+        let view = PlanView::from(plan);
         if args.dry_run || global.output == Format::Table {
             output::print(&render(global.output, &view, || view.text())?)?;
         }
@@ -61,7 +67,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
         confirm(
             "This stops the cluster and replaces its data.",
             &Confirm::Type(&status.scope),
-            false,
+            args.yes,
         )?;
         (request.from_backup, request.store) = (view.backup, view.store.unwrap_or_default());
     }
