@@ -3,7 +3,7 @@
 //! No other statement destroys something before its commit. `DROP DATABASE` first marks the database as invalid, and then waits
 //! for a checkpoint, so other transactions commit meanwhile. Both statements delete the files just before their commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use howdah_core::Lsn;
 use howdah_pgdata::wal::walscan::{Meaning, Record};
@@ -19,12 +19,15 @@ pub(super) struct Drops {
     deleted_files: BTreeMap<u32, Lsn>,
     /// The last record that may have marked a database, if no deletion has followed.
     marked_at: Option<Lsn>,
+    /// Those that were running at the last checkpoint. Their records can precede the backup.
+    running: BTreeSet<u32>,
 }
 
 impl Drops {
     pub fn add(&mut self, record: &Record) {
         let xid = record.xid;
         match record.meaning {
+            Meaning::Running(ref xids) => self.running = xids.iter().copied().collect(),
             Meaning::OverwriteShared => self.marked_at = Some(record.start),
             Meaning::DeleteShared => {
                 self.marked_at = None;
@@ -37,6 +40,7 @@ impl Drops {
             Meaning::TransactionEnd { .. } | Meaning::Prepare { .. } => {
                 self.deleted_rows.remove(&xid);
                 self.deleted_files.remove(&xid);
+                self.running.remove(&xid);
             }
             Meaning::Checkpoint { is_shutdown: true, .. } | Meaning::EndOfRecovery { .. } => {
                 *self = Self::default()
@@ -57,6 +61,9 @@ impl Drops {
         // A row that is only marked has 0 in place of the deleting transaction.
         let marked = self.marked_at.filter(|at| end.bytes_since(*at) < MARK_TO_DELETION_BYTES);
         drops.reversible.extend(marked.map(|_| 0));
+        drops
+            .irreversible
+            .extend(self.running.iter().filter(|xid| !self.deleted_rows.contains_key(xid)));
         for (xid, at) in &self.deleted_rows {
             match *at >= end_of_backup && !self.deleted_files.contains_key(xid) {
                 true => drops.reversible.push(*xid),
@@ -93,6 +100,12 @@ mod tests {
         let running = after(&[begun.clone(), (8, end.clone())]);
         assert_eq!(running.running(Lsn(1), Lsn(9)).reversible, [7]);
         assert_eq!(running.running(Lsn(2), Lsn(9)).irreversible, [7]);
+        assert_eq!(
+            after(&[(0, Meaning::Running(vec![7, 8])), (8, end.clone())])
+                .running(Lsn(1), Lsn(9))
+                .irreversible,
+            [7]
+        );
         let marked = after(&[(0, Meaning::OverwriteShared)]);
         assert_eq!(marked.running(Lsn(1), Lsn(9)).reversible, [0]);
         assert_eq!(marked.running(Lsn(1), Lsn(9 << 20)).reversible, [0; 0]);

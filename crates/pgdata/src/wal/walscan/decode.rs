@@ -1,5 +1,5 @@
 //! Decodes the few kinds of records that matter for a restore. Their layouts are those of PostgreSQL's `xact.h`,
-//! `pg_control.h`, `dbcommands_xlog.h`, `tablespace.h`, `heapam_xlog.h` and `xlogrecord.h`.
+//! `pg_control.h`, `dbcommands_xlog.h`, `tablespace.h`, `standbydefs.h`, `heapam_xlog.h` and `xlogrecord.h`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -13,6 +13,7 @@ const XLOG: u8 = 0;
 const TRANSACTION: u8 = 1;
 const DATABASE: u8 = 4;
 const TABLESPACE: u8 = 5;
+const STANDBY: u8 = 8;
 const HEAP: u8 = 10;
 /// The tablespace of the catalogs that all databases share.
 const GLOBAL: u32 = 1664;
@@ -41,6 +42,8 @@ pub enum Meaning {
         /// No transaction continues after it, except prepared ones.
         is_shutdown: bool,
     },
+    /// The transactions that are running. Each checkpoint lists them.
+    Running(Vec<u32>),
     /// A row of a shared catalog is changed in place, which no rollback undoes. `DROP DATABASE` marks its database as invalid in this way.
     OverwriteShared,
     /// A row of a shared catalog is deleted. `DROP DATABASE` does this right after it has marked the database.
@@ -77,7 +80,7 @@ pub enum Meaning {
 /// How much of a record's data [`decode`] needs.
 pub(super) fn wanted_bytes(header: &[u8; HEADER]) -> usize {
     match header[17] {
-        TRANSACTION | TABLESPACE => MAX_DATA,
+        TRANSACTION | TABLESPACE | STANDBY => MAX_DATA,
         XLOG => 128,
         _ => BLOCK_REFERENCE,
     }
@@ -97,7 +100,7 @@ pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<M
                 if info == 0x10 { Meaning::DeleteShared } else { Meaning::OverwriteShared };
             return (first_tablespace(rest, major)? == GLOBAL).then_some(meaning);
         }
-        (XLOG | TRANSACTION | TABLESPACE, _) => {}
+        (XLOG | TRANSACTION | TABLESPACE, _) | (STANDBY, 0x10) => {}
         _ => return new_page(rest),
     }
     rest.skip_to_main_data()?;
@@ -117,6 +120,11 @@ pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<M
                 is_commit: matches!(info & 0x70, 0x00 | 0x30),
                 prepared: (info & 0x80 != 0).then(|| prepared_xid(rest, major)).flatten(),
             }
+        }
+        (STANDBY, _) => {
+            let count = rest.u32()?;
+            rest.skip(20)?;
+            Meaning::Running((0..count).map(|_| rest.u32()).collect::<Option<_>>()?)
         }
         (TABLESPACE, 0x00) => Meaning::CreateTablespace {
             oid: rest.u32()?,
