@@ -9,6 +9,7 @@ use howdah_core::{Lsn, WallTime};
 
 use super::reader::Reader;
 use super::sample::Sample;
+use crate::recovery::is_soon_after;
 use crate::{Engine, Result};
 
 /// At most this many consecutive segments are read to find a commit.
@@ -127,7 +128,8 @@ impl<E: Engine> Search<'_, E> {
         let last_commit = earlier.map(|(at, _)| at).max().unwrap_or(times.start);
         // A clock that was corrected before the target cannot have been ahead for longer than this.
         let longest_jump = times.end.saturating_sub(last_commit);
-        let mut jumped_to = None;
+        let mut previous = None;
+        let (mut elapsed, mut jumps) = (0, 0);
         for number in numbers {
             self.passes(number).await;
             let sample = self.known[&number].as_ref().ok()?;
@@ -135,8 +137,12 @@ impl<E: Engine> Search<'_, E> {
                 return Some(number);
             }
             let Some(at) = sample.stop_micros else { continue };
-            if !sample.may_be_jump || at.saturating_sub(*jumped_to.get_or_insert(at)) > longest_jump
-            {
+            // A long step may be a further jump, and then says nothing about the time that has passed.
+            match previous.replace(at) {
+                Some(before) if is_soon_after(at, before) => elapsed += at - before,
+                _ => jumps += 1,
+            }
+            if !sample.may_be_jump || elapsed > longest_jump || jumps > SEARCHED {
                 return None;
             }
         }
