@@ -9,11 +9,13 @@ use howdah_core::{Lsn, WallTime};
 
 use super::reader::Reader;
 use super::sample::Sample;
-use crate::recovery::is_soon_after;
+
 use crate::{Engine, Result};
 
 /// At most this many consecutive segments are read to find a commit.
 const SEARCHED: u64 = 16;
+/// By default, the leader commits and ends its segment within half of this time.
+const USUAL_STEP_MICROS: u64 = 120_000_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct End {
@@ -139,7 +141,11 @@ impl<E: Engine> Search<'_, E> {
             let Some(at) = sample.stop_micros else { continue };
             // A long step may be a further jump, and then says nothing about the time that has passed.
             match previous.replace(at) {
-                Some(before) if is_soon_after(at, before) => elapsed += at - before,
+                Some(before)
+                    if (before..before.saturating_add(USUAL_STEP_MICROS)).contains(&at) =>
+                {
+                    elapsed += at - before
+                }
                 _ => jumps += 1,
             }
             if !sample.may_be_jump || elapsed > longest_jump || jumps > SEARCHED {

@@ -105,6 +105,7 @@ mod tests {
     fn the_time_of_a_clock_that_was_ahead_does_not_end_the_restore() {
         assert_eq!(last_commit_and_stop(&[998, 1000, 1001]), (Some(2), Some(3)));
         assert_eq!(last_commit_and_stop(&[990, 1590, 991, 1001]), (Some(3), Some(4)));
+        assert_eq!(last_commit_and_stop(&[990, 1050, 991, 1001]), (Some(3), Some(4)));
         // The cluster was idle at the target.
         assert_eq!(last_commit_and_stop(&[990, 5000, 5001]), (Some(1), Some(2)));
         // The clock has passed the target before it was set back.

@@ -11,8 +11,9 @@ use howdah_pgdata::wal::walscan::{Meaning, Patch, Record};
 use super::drops::Drops;
 use super::settings::highest;
 
-/// A transaction that ends this long after the target may have the time of a clock that was ahead.
-const JUMP_MICROS: u64 = 120_000_000;
+/// A transaction that ends this long after the target may have the time of a clock that was ahead. The times of concurrent
+/// commits are out of order by much less.
+const JUMP_MICROS: u64 = 10_000_000;
 
 /// Whether a transaction that ends at this time shows that the clock has passed the target.
 pub(crate) fn is_soon_after(at_micros: u64, target_micros: u64) -> bool {
