@@ -30,7 +30,7 @@ def compare_operations(
         report.check(not missing, f"{subject}, {item}", f"missing or changed: {missing}")
 
     # The release notes say why such backups of earlier versions no longer count as good.
-    doubted = {one["label"] for one in new["backups"]["backups"] if one["flaw"] == DOUBT}
+    doubted = {one["label"] for one in new["backups"]["backups"] if one.get("flaw") == DOUBT}
     for backup in old["backups"]["backups"]:
         if backup["label"] in doubted:
             backup["flaw"] = DOUBT
