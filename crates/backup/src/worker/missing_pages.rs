@@ -111,8 +111,8 @@ impl Worker {
         if files::exists(&data_dir.join("backup_label.old"))? {
             tracing::info!("looking for missing pages");
             problem = self.ask_all(&self.find_suspects().await?).await;
-            tracing::info!(found = problem.is_some(), "the search for missing pages has ended");
         }
+        tracing::info!(found = problem.is_some(), "the search for missing pages has ended");
         let text = serde_json::to_vec(&Compared { origin, problem }).unwrap_or_default();
         Ok(files::write_atomic(&work_dir(data_dir).join(RESULT_FILE), &text, 0o600)?)
     }
