@@ -1,5 +1,6 @@
 //! Chooses the timeline and the backup for a restore from one store, and finds out what the result will lack (rule R1).
 
+mod backup;
 mod end;
 mod reader;
 mod sample;
@@ -7,7 +8,7 @@ mod sample;
 use std::ops::Range;
 
 pub use end::End;
-use howdah_core::cluster::backup::catalog::{Backup, Catalog, Flaw, Reach, Segments};
+use howdah_core::cluster::backup::catalog::{Backup, Catalog, Reach, Segments};
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::cluster::backup::{RestorePlan, Target};
 use howdah_core::safety_rules::safety_rules;
@@ -127,21 +128,6 @@ impl<E: Engine> Planning<'_, E> {
         }
     }
 
-    /// Such a backup is chosen only if no better one ends before the target.
-    fn refuse_if_pages_may_lack(&self, backup: &Backup) -> Result<()> {
-        let request = self.request;
-        let (is_accepted, option) = match request.can_name_backup {
-            true => (request.from.is_some(), format!("`--from {}`", backup.label)),
-            false => (request.accept_gap, self.accept_gap.to_owned()),
-        };
-        if backup.flaw != Some(Flaw::MayLackPages) || is_accepted {
-            return Ok(());
-        }
-        Err(BackupError(format!(
-            "each backup before this target may lack pages (see docs/backups.md); {option} restores one nevertheless"
-        )))
-    }
-
     fn lacks(&self, file: &str) -> String {
         let remedy = match self.contents.log {
             Some(_) => " until the leader has sent it again (see `howdah doctor`)",
@@ -184,7 +170,7 @@ impl<E: Engine> Planning<'_, E> {
     async fn on(&self, branch: &Branch, from: Option<&str>) -> Result<Plan> {
         let catalog = branch.catalog(self.contents);
         let path = branch.path.clone();
-        let backup = choose_backup((&catalog, &path), self.request, from)?.clone();
+        let backup = backup::choose((&catalog, &path), self.request, from)?.clone();
         self.refuse_if_pages_may_lack(&backup)?;
         let target = &self.request.target;
         let reach = catalog.reach(&path, backup.start);
@@ -350,34 +336,6 @@ impl<E: Engine> Planning<'_, E> {
             self.past_gap(plan)
         ))
     }
-}
-
-fn choose_backup<'a>(
-    (catalog, path): (&'a Catalog, &'a WalPath),
-    request: &Request,
-    from: Option<&str>,
-) -> Result<&'a Backup> {
-    let target = &request.target;
-    let backup = match from {
-        None => catalog.backup_for(path, target),
-        Some(label) => {
-            catalog.usable(path).find(|backup| backup.label == label && backup.precedes(target))
-        }
-    };
-    let backup = backup.ok_or_else(|| {
-        let text = "no suitable backup with all its files and WAL ends before this target; see `howdah backup list`";
-        BackupError(text.to_owned())
-    })?;
-    if backup.flaw == Some(Flaw::DamagedPages)
-        && request.from.is_none()
-        && !request.replaces_nothing
-    {
-        return Err(BackupError(format!(
-            "each backup before this target contains damaged pages; `--from {}` restores one nevertheless",
-            backup.label
-        )));
-    }
-    Ok(backup)
 }
 
 /// The first segment after this backup that a verification has found damaged.
