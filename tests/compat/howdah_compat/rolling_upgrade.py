@@ -61,6 +61,8 @@ def check_rolling_upgrade(
             move_leaders(members, first)
             check_commands(members, clients, "new leader", report)
             log("backup by an old standby, and verification by the new leader")
+            # The old version may have resumed its first backup, which then does not count as good.
+            members.insist("backup", "run", "--full", "--member", first)
             members.insist("backup", "run", "--member", last)
             members.insist("backup", "verify", "--member", first)
             check_members(members, report)
