@@ -41,7 +41,7 @@ jobs:
       - name: Build the packages
         run: |
           docker run --rm -v "$PWD:/src" -w /src -e CI -e HOMEPAGE="$GITHUB_SERVER_URL/$GITHUB_REPOSITORY" \
-            rust:1.95-bookworm sh -ec 'git config --global --add safe.directory /src; make dist'
+            rust:1.100-bookworm sh -ec 'git config --global --add safe.directory /src; make dist'
           sudo chown -R "$USER" target
       - name: Build the images, and start each one
         env:

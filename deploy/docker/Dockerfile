@@ -5,7 +5,7 @@
 # missing mount.
 ARG BASE=debian:trixie-slim
 # With the C library of Debian 12, the program runs on each base.
-ARG BUILDER=rust:1.95-slim-bookworm
+ARG BUILDER=rust:1.100-slim-bookworm
 
 FROM $BUILDER AS program
 WORKDIR /src

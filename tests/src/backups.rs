@@ -66,8 +66,8 @@ pub fn pgbackrest(cluster: &Cluster) -> Result<&'static str> {
 pub fn configure(cluster: &mut Cluster, lines: &[&str]) -> Result<()> {
     let program = install(cluster, pgbackrest(cluster)?)?;
     let destination = format!("destination_path: {}", directory(cluster).display());
-    let default = Some(destination.as_str())
-        .filter(|_| !lines.iter().any(|it| it.starts_with("destination_path")));
+    let has_own = lines.iter().any(|it| it.starts_with("destination_path"));
+    let default = (!has_own).then_some(destination.as_str());
     let lines: Vec<&str> = lines.iter().copied().chain(default).collect();
     let section = format!(
         "backup:\n  program: {}\n  port: {BACKUP_PORT}\n  {}\n",

@@ -108,8 +108,8 @@ async fn the_virtual_address_moves_with_the_primary() -> Result<()> {
     for member in &mut cluster.members {
         member.signal(member.guard()?, Signal::SIGTERM)?;
     }
-    for index in 0..3 {
-        ensure!(cluster.members[index].ended().await? == Some(0), "the exit code is not 0");
+    for (index, member) in cluster.members.iter_mut().enumerate() {
+        ensure!(member.ended().await? == Some(0), "the exit code is not 0");
         ensure!(!net.holders(ADDRESS)?.contains(&node(index)?), "a stopped member has the address");
     }
     cluster.passed();

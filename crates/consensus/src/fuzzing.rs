@@ -39,7 +39,7 @@ pub fn message(number: usize, payload: &[u8]) -> Result<Vec<u8>, String> {
 fn reencode<T: Serialize + DeserializeOwned>(payload: &[u8]) -> Result<Vec<u8>, String> {
     let envelope = Envelope { payload: payload.to_vec(), ..Envelope::default() };
     let message: T = decode(&envelope).map_err(|status| status.message().to_owned())?;
-    postcard::to_stdvec(&message).map_err(|error| error.to_string())
+    postcard::to_vec(&message).map_err(|error| error.to_string())
 }
 
 /// Decodes a command from the log or from another node.

@@ -150,7 +150,7 @@ impl Link {
             return Err(unreachable("this node has not checked its address yet"));
         }
         let client = self.context.client_for_node(self.target).map_err(unreachable)?;
-        let payload = postcard::to_stdvec(request).map_err(network)?;
+        let payload = postcard::to_vec(request).map_err(network)?;
         let mut request = tonic::Request::new(self.context.envelope(self.target, payload));
         request.set_timeout(limit);
         let answer = match tokio::time::timeout(limit, send(client, request)).await {

@@ -43,7 +43,7 @@ pub(crate) fn decode<T: DeserializeOwned>(envelope: &Envelope) -> Result<T, Stat
 }
 
 fn answer<T: Serialize>(value: &T) -> Result<Response<Answer>, Status> {
-    let payload = postcard::to_stdvec(value)
+    let payload = postcard::to_vec(value)
         .map_err(|error| Status::internal(format!("the response cannot be encoded: {error}")))?;
     Ok(Response::new(Answer { payload }))
 }

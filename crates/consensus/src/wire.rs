@@ -97,7 +97,7 @@ mod tests {
     }
 
     fn bytes(message: impl Serialize) -> Vec<u8> {
-        postcard::to_stdvec(&message).unwrap()
+        postcard::to_vec(&message).unwrap()
     }
 
     /// `store::format` checks the entries, and the metadata of a snapshot.

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use howdah_core::options::vip::Vip;
-use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::NetlinkPayload;
 use netlink_packet_route::RouteNetlinkMessage;
 
 use crate::cgroup;
@@ -39,12 +39,7 @@ pub fn count_netlink_replies(
 pub fn address_datagram(number: u32, address: IpAddr) -> Vec<u8> {
     let vip = Vip { address, prefix: 24, interface: String::new() };
     let inner = RouteNetlinkMessage::NewAddress(netlink::message(&vip, 2));
-    let mut message = NetlinkMessage::from(inner);
-    (message.header.flags, message.header.sequence_number) = (NLM_F_REQUEST, number);
-    message.finalize();
-    let mut bytes = vec![0; message.buffer_len()];
-    message.serialize(&mut bytes);
-    bytes
+    netlink::datagram(inner, 0, number).expect("one address fits into a message")
 }
 
 /// The directory of the process's own control group, from `mountinfo` and `cgroup` in `/proc/self`.

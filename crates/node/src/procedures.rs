@@ -1,6 +1,5 @@
 //! Performs what the procedures of `howdah_core::procedure` ask for.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use howdah_core::ClusterState;
@@ -16,7 +15,7 @@ impl NodeHandle {
         &self,
         position: P,
         perform: impl Fn(P::Action) -> F,
-    ) -> Infallible {
+    ) -> ! {
         let mut runner = Runner::new(position, clock::boot());
         loop {
             let Some(next) = self.wait_until(P::PAUSE, |view| runner.next(view)).await else {

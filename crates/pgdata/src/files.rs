@@ -167,8 +167,6 @@ pub fn exists(path: &Path) -> Result<bool, FileError> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt as _;
-
     use super::*;
 
     #[test]

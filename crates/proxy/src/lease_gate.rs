@@ -69,7 +69,7 @@ impl LeaseGate {
     pub fn extend(&self, until: Option<BootInstant>) {
         let until = until.map_or(NO_DEADLINE, |until| until.0.max(CLOSED + 1));
         // An error means that the gate is closed, which is permanent.
-        let _ = self.until.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |known| {
+        let _ = self.until.try_update(Ordering::SeqCst, Ordering::SeqCst, |known| {
             (known != CLOSED).then_some(until)
         });
     }

@@ -52,7 +52,7 @@ impl StatusSender {
             self.lists_due = is_long.then(|| now + pause);
         }
         self.known = (!lacks_lists).then(|| status.clone());
-        let receiver = Some(&self.receiver).filter(|_| self.accepts_parts);
+        let receiver = self.accepts_parts.then_some(&self.receiver);
         encode_status(status, Part { receiver, lacks_lists })
     }
 }

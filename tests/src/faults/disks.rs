@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -114,10 +114,8 @@ impl Disks {
     }
 }
 
-/// Finds the library in the directory of this program, or in its parent directory.
+/// Finds the library in the directory of this program, or above it.
 fn library() -> Option<PathBuf> {
     let program = std::env::current_exe().ok()?;
-    let library_in = |dir: &Path| Some(dir.join(LIBRARY)).filter(|path| path.exists());
-    let dir = program.parent()?;
-    library_in(dir).or_else(|| library_in(dir.parent()?))
+    program.ancestors().map(|dir| dir.join(LIBRARY)).find(|path| path.exists())
 }

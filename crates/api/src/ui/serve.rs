@@ -1,6 +1,5 @@
 //! The responses: headers, static files, and the stream of updates.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +64,7 @@ pub fn action(
         std::future::ready((!std::mem::replace(has_ended, step.finished)).then_some(part))
     });
     let parts = stream::iter([forms::beginning(scope, title)]).chain(steps);
-    response(200, "text/html; charset=utf-8", Body::from_stream(parts.map(Ok::<_, Infallible>)))
+    response(200, "text/html; charset=utf-8", Body::from_stream(parts.map(Ok::<_, !>)))
 }
 
 pub fn redirect(to: &'static str) -> Response {
@@ -131,7 +130,7 @@ where
         } else {
             next.replace(['\n', '\r'], " ")
         };
-        Some((Ok::<_, Infallible>(format!("data: {data}\n\n")), (render, Some(next), permit)))
+        Some((Ok::<_, !>(format!("data: {data}\n\n")), (render, Some(next), permit)))
     });
     let mut response = response(200, "text/event-stream", Body::from_stream(events));
     // Otherwise, nginx would hold the events back.

@@ -1,6 +1,5 @@
 //! Takes a backup, and ends it when it can no longer succeed. The engine would wait for a day.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use howdah_core::Lsn;
@@ -133,11 +132,11 @@ impl Worker {
 
     /// On a standby, pgBackRest waits for a restartpoint at the checkpoint of the backup, but requests only one. If the standby has
     /// not replayed that checkpoint by then, the next restartpoint takes up to twice `checkpoint_timeout`.
-    async fn request_restartpoints(&self, meter: &Meter<'_>) -> Infallible {
+    async fn request_restartpoints(&self, meter: &Meter<'_>) -> ! {
         loop {
             sleep(RESTARTPOINT_INTERVAL).await;
             if meter.has_begun() || !self.node.statuses.own().in_recovery {
-                return std::future::pending().await;
+                std::future::pending::<!>().await;
             }
             // Without a new checkpoint, the request does nothing. A long restartpoint continues after the time limit.
             let request = async {

@@ -1,7 +1,5 @@
 //! The actions of a restore of the whole cluster. [`Restore`] decides when each is performed.
 
-use std::convert::Infallible;
-
 use howdah_core::cluster::backup::{ArchiveProgress, RestorePlan, Run, StoreTask, Target};
 use howdah_core::member::host::HostEvent;
 use howdah_core::procedure::{Restore, RestoreAction, RestoreAnswer};
@@ -25,7 +23,7 @@ impl Worker {
         site: &Site<'_, impl Engine>,
         (run, plan): (&Run, &RestorePlan),
         other: Option<&Self>,
-    ) -> Infallible {
+    ) -> ! {
         let perform = |action| async move {
             let answer = match action {
                 RestoreAction::Recover(timeline) => {
@@ -130,7 +128,7 @@ impl Worker {
     }
 
     /// During a restore, gives the last WAL to the store that is not being read. The restore does not wait for this.
-    pub(super) async fn complete_other_archive(&self, run: &Run) -> Infallible {
+    pub(super) async fn complete_other_archive(&self, run: &Run) -> ! {
         if let Some(other) =
             self.store_not_used_by(run).filter(|_| matches!(run.task, StoreTask::Restore(_)))
         {

@@ -1,7 +1,6 @@
 //! While the cluster has no primary, one member archives its complete segments. A repaired store can then make room on a full
 //! volume, and the last commits get a copy outside the cluster.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use howdah_core::MemberName;
@@ -65,7 +64,7 @@ impl Worker {
     }
 
     /// While promotions fail, the lease moves from one member to the next every few seconds.
-    async fn take_turns(&self) -> Infallible {
+    async fn take_turns(&self) -> ! {
         sleep(DELAY).await;
         loop {
             self.node.until(|view| self.stands_in(view).then_some(())).await;

@@ -76,7 +76,7 @@ fn backend(member: &MemberReport) -> Result<HaproxyServer, Failure> {
     // On HAProxy's machine, a loopback address would not lead to the member.
     let is_loopback =
         rest.host.parse().map_or(rest.host == "localhost", |ip: IpAddr| ip.is_loopback());
-    let rest_host = Some(rest.host).filter(|_| !is_same_host && !is_loopback);
+    let rest_host = (!is_same_host && !is_loopback).then_some(rest.host);
     let rest_port = rest.port;
     let rest_tls = member.api_url.starts_with("https:");
     let name = member.name.0.clone();

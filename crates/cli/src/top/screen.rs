@@ -169,8 +169,7 @@ impl Screen {
             plain(&format!(" {} {}", symbol(summary.level), summary.headline)),
             self.style(summary.level).bold(),
         ));
-        let command =
-            Some(format!("$ {}", summary.command)).filter(|_| !summary.command.is_empty());
+        let command = (!summary.command.is_empty()).then(|| format!("$ {}", summary.command));
         let texts = summary
             .details
             .iter()

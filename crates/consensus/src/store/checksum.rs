@@ -2,6 +2,9 @@
 //!
 //! The checksum also covers the record's key, so that a value which appears under another key is rejected.
 
+use std::io;
+
+use postcard::{DeserializerError, UnexpectedEnd};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::format::InvalidMembership;
@@ -19,7 +22,7 @@ pub enum RecordError {
     #[error("its checksum does not match")]
     Checksum,
     #[error("its contents cannot be decoded: {0}")]
-    Decode(#[from] postcard::Error),
+    Decode(#[from] DeserializerError<UnexpectedEnd, !>),
     #[error("{0}")]
     Membership(#[from] InvalidMembership),
     #[error("{0} unexpected bytes follow its contents")]
@@ -33,8 +36,9 @@ fn checksum(key: &[u8], content: &[u8]) -> u32 {
     hasher.finalize()
 }
 
-pub fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcard::Error> {
-    let mut record = postcard::to_extend(value, vec![RECORD_VERSION])?;
+pub fn encode_record<T: Serialize>(key: &[u8], value: &T) -> io::Result<Vec<u8>> {
+    let mut record = vec![RECORD_VERSION];
+    postcard::to_extend(value, &mut record).map_err(io::Error::other)?;
     let sum = checksum(key, &record);
     record.extend_from_slice(&sum.to_le_bytes());
     Ok(record)

@@ -211,22 +211,22 @@ mod tests {
         ];
         for payload in payloads {
             let entry = Entry { log_id: id(70_000), payload };
-            let bytes = postcard::to_stdvec(&entry).unwrap();
+            let bytes = postcard::to_vec(&entry).unwrap();
             let form: EntryForm = postcard::from_bytes(&bytes).unwrap();
             assert_eq!(form, EntryForm::from(&entry));
-            assert_eq!(postcard::to_stdvec(&form).unwrap(), bytes);
+            assert_eq!(postcard::to_vec(&form).unwrap(), bytes);
             assert_eq!(form.into_entry().unwrap(), entry);
         }
         let vote = Vote { leader_id: id(0).leader_id, committed: true };
-        let bytes = postcard::to_stdvec(&vote).unwrap();
-        assert_eq!(postcard::to_stdvec(&VoteForm::from(vote)).unwrap(), bytes);
+        let bytes = postcard::to_vec(&vote).unwrap();
+        assert_eq!(postcard::to_vec(&VoteForm::from(vote)).unwrap(), bytes);
         let last_membership = StoredMembership::new(Some(id(3)), membership());
         for meta in
             [SnapshotMeta { last_log_id: Some(id(9)), last_membership }, SnapshotMeta::default()]
         {
-            let bytes = postcard::to_stdvec(&meta).unwrap();
+            let bytes = postcard::to_vec(&meta).unwrap();
             let form = SnapshotMetaForm::from(&meta);
-            assert_eq!(postcard::to_stdvec(&form).unwrap(), bytes);
+            assert_eq!(postcard::to_vec(&form).unwrap(), bytes);
             assert_eq!(SnapshotMeta::try_from(form).unwrap(), meta);
         }
     }

@@ -64,7 +64,7 @@ pub enum MarkError {
 /// Encodes a slot: magic number, format, length, mark (postcard), zeros, and a CRC-32 at the end.
 pub(super) fn encode(mark: &HighWaterMark, is_recent: bool) -> io::Result<[u8; SLOT]> {
     let format = if is_recent { FORMAT } else { FORMAT_WITHOUT_RECENT };
-    let payload = postcard::to_stdvec(mark).map_err(io::Error::other)?;
+    let payload = postcard::to_vec(mark).map_err(io::Error::other)?;
     let mut slot = [0; SLOT];
     slot[..8].copy_from_slice(MAGIC);
     slot[8..12].copy_from_slice(&format.to_le_bytes());

@@ -202,7 +202,7 @@ impl RaftLogStorage<Types> for LogStore {
         for entry in entries {
             let index = entry.log_id.index;
             let record = encode_record(&log_key(index), &EntryForm::from(&entry));
-            records.push((index, record.map_err(io::Error::other)?.into()));
+            records.push((index, record?.into()));
             last = Some(entry.log_id);
         }
         if let Some(last) = last {

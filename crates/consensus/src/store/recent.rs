@@ -57,8 +57,8 @@ impl RecentFile {
         }
         let entries = entries.iter().map(|(index, record)| (*index, record.to_vec())).collect();
         let transaction = Transaction { progress: progress.clone(), entries };
-        let record = encode_record(&self.key, &transaction).map_err(io::Error::other)?;
-        let mut page = postcard::to_stdvec(&record).map_err(io::Error::other)?;
+        let record = encode_record(&self.key, &transaction)?;
+        let mut page = postcard::to_vec(&record).map_err(io::Error::other)?;
         if page.len() > PAGE {
             return Ok(false);
         }
@@ -72,7 +72,7 @@ impl RecentFile {
     pub fn add_to(&self, contents: &mut Contents, stored: u64) -> io::Result<Vec<Change>> {
         let mut changes = Vec::new();
         for Transaction { progress, entries } in self.read_after(stored)? {
-            let record = encode_record(PROGRESS.as_bytes(), &progress).map_err(io::Error::other)?;
+            let record = encode_record(PROGRESS.as_bytes(), &progress)?;
             let shared = entries.iter().map(|(index, entry)| (*index, entry.as_slice().into()));
             changes
                 .extend([Change::Append(shared.collect()), Change::Put(PROGRESS, record.clone())]);

@@ -61,7 +61,7 @@ fn files(dir: &Path, clean: bool) -> io::Result<Vec<(u64, PathBuf)>> {
 
 pub(super) fn encode(snapshot: &Snapshot) -> io::Result<Vec<u8>> {
     let form = SnapshotMetaForm::from(&snapshot.meta);
-    let meta = postcard::to_stdvec(&form).map_err(io::Error::other)?;
+    let meta = postcard::to_vec(&form).map_err(io::Error::other)?;
     let mut bytes = Vec::with_capacity(HEADER + meta.len() + snapshot.snapshot.len() + 4);
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&FORMAT.to_le_bytes());

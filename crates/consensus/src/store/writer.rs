@@ -201,7 +201,7 @@ impl Writer {
     fn commit(&mut self, mut changes: Vec<Change>, progress: &Progress) -> io::Result<()> {
         changes.insert(0, Change::Append(std::mem::take(&mut self.recent_entries)));
         let entries = appended(&changes);
-        let record = encode_record(PROGRESS.as_bytes(), progress).map_err(io::Error::other)?;
+        let record = encode_record(PROGRESS.as_bytes(), progress)?;
         changes.push(Change::Put(PROGRESS, record));
         self.shared.database.commit(changes)?;
         self.stored = progress.transaction;

@@ -4,14 +4,14 @@ use std::io;
 use std::time::Duration;
 
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
-    NetlinkPayload,
+    Emitable as _, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST,
+    NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_route::address::{
-    AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressHeaderFlags, AddressMessage,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use netlink_sys::{Socket, SocketAddr};
 
 use super::Vip;
 
@@ -33,7 +33,7 @@ pub(super) struct Addresses {
 
 impl Addresses {
     pub fn open() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(libc::NETLINK_ROUTE)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         Ok(Self { socket, sequence: 0 })
@@ -44,7 +44,7 @@ impl Addresses {
     pub fn set(&mut self, vip: &Vip, index: u32, lifetime: Duration) -> io::Result<()> {
         let mut message = message(vip, index);
         let seconds = lifetime.as_nanos().div_ceil(1_000_000_000);
-        let mut life = CacheInfo::default();
+        let mut life = AddressCacheInfo::default();
         life.ifa_valid = u32::try_from(seconds).unwrap_or(FOREVER).clamp(1, FOREVER);
         // An IPv6 address that is not preferred is not used as the source of connections.
         life.ifa_preferred = if vip.address.is_ipv4() { life.ifa_valid } else { 0 };
@@ -52,7 +52,7 @@ impl Addresses {
         if vip.address.is_ipv6() {
             // No other machine has the address, so the check for duplicates would only cost a
             // second.
-            message.attributes.push(AddressAttribute::Flags(AddressFlags::Nodad));
+            message.attributes.push(AddressAttribute::Flags(AddressFlags::NoDad));
         }
         let flags = NLM_F_CREATE | NLM_F_REPLACE;
         self.request(RouteNetlinkMessage::NewAddress(message), flags)
@@ -90,7 +90,7 @@ impl Addresses {
         self.send(what, flags | NLM_F_ACK)?;
         for reply in self.receive()? {
             if let NetlinkPayload::Error(error) = reply {
-                return if error.code.is_none() { Ok(()) } else { Err(error.to_io()) };
+                return if error.is_ack() { Ok(()) } else { Err(error.to_io()) };
             }
         }
         Err(io::Error::other("no answer from the kernel"))
@@ -98,13 +98,7 @@ impl Addresses {
 
     fn send(&mut self, what: RouteNetlinkMessage, flags: u16) -> io::Result<()> {
         self.sequence = self.sequence.wrapping_add(1);
-        let mut message = NetlinkMessage::from(what);
-        message.header.flags = NLM_F_REQUEST | flags;
-        message.header.sequence_number = self.sequence;
-        message.finalize();
-        let mut bytes = vec![0; message.buffer_len()];
-        message.serialize(&mut bytes);
-        self.socket.send(&bytes, 0).map(drop)
+        self.socket.send(&datagram(what, flags, self.sequence)?, 0).map(drop)
     }
 
     /// Reads one datagram, and returns the messages that answer the last request.
@@ -112,6 +106,19 @@ impl Addresses {
         let (bytes, _) = self.socket.recv_from_full()?;
         replies(&bytes, self.sequence)
     }
+}
+
+pub(crate) fn datagram(
+    what: RouteNetlinkMessage,
+    flags: u16,
+    sequence: u32,
+) -> io::Result<Vec<u8>> {
+    let mut message = NetlinkMessage::from(what);
+    message.header.flags = NLM_F_REQUEST | flags;
+    message.header.sequence_number = sequence;
+    let mut bytes = Vec::new();
+    message.emit(&mut bytes).map_err(io::Error::other)?;
+    Ok(bytes)
 }
 
 /// The messages of a datagram that answer the request with this sequence number.

@@ -206,7 +206,7 @@ pub async fn checked(
     let settings = edited.settings;
     let by = caller.name();
     let change = ChangeSettings { seen, settings, keys, by, at: clock::wall() };
-    Ok((response, Some(change).filter(|_| !changes.is_empty())))
+    Ok((response, (!changes.is_empty()).then_some(change)))
 }
 
 /// A request that replaces all settings. `expected_version` can be 0.

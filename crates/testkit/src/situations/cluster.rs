@@ -318,7 +318,7 @@ fn healthy_status(name: &str, number: u64) -> MemberStatus {
         in_recovery: !leads,
         admits_clients: true,
         server_version: Some(170_006),
-        streaming_epoch: Some(epoch).filter(|_| !leads),
+        streaming_epoch: (!leads).then_some(epoch),
         replay_lsn: Some(lsn),
         facts: howdah_core::status::MemberFacts {
             load: Load {

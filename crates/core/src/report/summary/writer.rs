@@ -218,7 +218,7 @@ impl Writer<'_> {
     /// This can be intended, so it is not a problem.
     fn read_only_databases(&self) -> Option<String> {
         let names = &self.view.recent_status(self.view.leader()?)?.facts.read_only_databases;
-        let names = Some(names.join(", ")).filter(|_| !names.is_empty())?;
+        let names = (!names.is_empty()).then(|| names.join(", "))?;
         Some(format!(
             "These databases refuse writes, because they have default_transaction_read_only: {names}."
         ))
