@@ -130,9 +130,7 @@ async fn serve(
     events: std::sync::mpsc::Receiver<Event>,
 ) -> ExitCode {
     log_start(&config);
-    if config.backup.is_some() {
-        howdah_backup::reserve::make_room_for_agent(&config.postgresql.data_dir);
-    }
+    crate::upkeep::room::use_own_reserve(&config.raft.data_dir);
     let ended = if config.is_witness {
         Box::pin(run_witness(config, program, guard, events)).await
     } else {
@@ -319,6 +317,7 @@ async fn start_node(
     crate::cluster_tasks::start(node, postgres);
     node.start();
     node.tasks.spawn("installed program", node.clone(), program::watch);
+    node.tasks.spawn("room for the log", node.clone(), crate::upkeep::room::keep_own_reserve);
     node.tasks.spawn("memory", (), |()| release_free_memory());
     Ok(())
 }
@@ -367,6 +366,7 @@ fn start_tasks(
         context.clone(),
         crate::upkeep::reachability::run,
     );
+    node.spawn_work("room for PostgreSQL", context.clone(), crate::upkeep::room::run);
     node.spawn_work("last commit", context.clone(), crate::upkeep::last_commit::run);
     node.spawn_work("orphaned sessions", context.clone(), crate::client_access::orphans::run);
     node.spawn_work("major upgrades", context.clone(), crate::upgrade::watch);

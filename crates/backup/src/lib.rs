@@ -11,7 +11,7 @@ pub mod plan;
 pub mod private;
 pub mod progress;
 pub mod recovery;
-pub mod reserve;
+
 pub mod scripts;
 pub mod store;
 pub mod wal;

@@ -58,7 +58,7 @@ use crate::network::{Network, SNAPSHOT_TIMEOUT};
 use crate::node::NodeCore;
 pub use crate::propose::{ProposeError, Proposed, UnknownCause};
 pub use crate::service::RaftService;
-pub use crate::store::{Applied, OpenError};
+pub use crate::store::{Applied, OpenError, reserve_file};
 pub use crate::succession::{LogCopy, Survey};
 pub use crate::types::MAX_MESSAGE_BYTES;
 pub use context::greeting::Apart;

@@ -8,6 +8,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use crate::reserve::{Share, with_room};
+
 /// The path with `suffix` appended: `/pg/main` and `.old` give `/pg/main.old`. It has the same parent, so it is never
 /// inside the directory, and on the same file system unless the directory is a mount point.
 pub fn beside(path: &Path, suffix: &str) -> PathBuf {
@@ -59,8 +61,9 @@ pub fn replace_shared(path: &Path, contents: &[u8], mode: u32) -> io::Result<()>
 }
 
 fn replace_through(incomplete: &Path, path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
-    let renamed =
-        create_synced(incomplete, contents, mode).and_then(|_| fs::rename(incomplete, path));
+    let renamed = with_room(path, Share::Half, || {
+        create_synced(incomplete, contents, mode).and_then(|_| fs::rename(incomplete, path))
+    });
     if let Err(error) = renamed {
         // The first error is the one that explains the failure.
         let _ = fs::remove_file(incomplete);

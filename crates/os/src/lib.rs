@@ -4,9 +4,11 @@
 
 mod blocking;
 pub mod clock;
+pub mod disk;
 pub mod files;
 pub mod lookup;
 pub mod process;
+pub mod reserve;
 pub mod volume;
 
 pub use blocking::spawn_blocking;

@@ -256,7 +256,7 @@ fn backup_overdue(it: &mut Situation) {
 }
 
 fn full_volume(it: &mut Situation) {
-    let state = VolumeState::NearlyFull { free_mb: 900, total_mb: 200 << 10 };
+    let state = VolumeState::NearlyFull { free_mb: 900, total_mb: 200 << 10, largest: None };
     it.problem(
         "n3",
         Problem::Volume { volume: Volume::Data, path: "/var/lib/howdah/data".into(), state },

@@ -7,4 +7,5 @@ pub mod member_addresses;
 pub mod member_record;
 pub mod passwords;
 pub mod reachability;
+pub mod room;
 pub mod settings;

@@ -13,7 +13,7 @@ pub mod preview;
 mod problems;
 mod resending;
 mod restore;
-mod room;
+
 mod scheduler;
 mod segments;
 mod server;
@@ -125,11 +125,7 @@ impl LocalBackups {
         node.spawn_work("WAL archiver without a primary", it.clone(), |worker| async move {
             Box::pin(worker.stand_in()).await
         });
-        node.spawn_work(
-            "room for WAL",
-            it.clone(),
-            |worker| async move { worker.keep_room().await },
-        );
+
         node.spawn_work("WAL retention", it.clone(), |worker| async move {
             worker.follow_archive().await
         });

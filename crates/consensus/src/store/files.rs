@@ -2,11 +2,13 @@
 
 use std::fs::OpenOptions;
 use std::io;
-use std::path::Path;
+use std::ops::Bound;
+use std::path::{Path, PathBuf};
 
+use howdah_os::reserve::{Share, with_room};
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 
 /// The disk of a store. Tests simulate it.
 pub(super) trait Files {
@@ -18,9 +20,9 @@ pub(super) trait Files {
 pub(super) struct RealFiles;
 
 impl Files for RealFiles {
-    type File = FileBackend;
+    type File = RealFile;
 
-    fn open(&self, path: &Path, create: bool) -> io::Result<FileBackend> {
+    fn open(&self, path: &Path, create: bool) -> io::Result<RealFile> {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(create).truncate(false).open(path)?;
         // The previous agent may have ended between a write and its sync.
@@ -28,7 +30,46 @@ impl Files for RealFiles {
         // After a failed sync, Linux keeps the pages in its cache, but never writes them again. A transaction that
         // relied on them would be damaged by the next power failure.
         posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
-        Ok(FileBackend::new(file))
+        Ok(RealFile { backend: FileBackend::new(file), path: path.to_owned() })
+    }
+}
+
+/// A file that can grow on a full volume, because a write that fails would end the node.
+#[derive(Debug)]
+pub(super) struct RealFile {
+    backend: FileBackend,
+    path: PathBuf,
+}
+
+/// Passes these methods on to the backend.
+macro_rules! unchanged {
+    ($($method:ident($($name:ident: $type:ty),*) -> $result:ty;)*) => {$(
+        fn $method(&self, $($name: $type),*) -> Result<$result, BackendError> {
+            self.backend.$method($($name),*)
+        }
+    )*};
+}
+
+impl StorageBackend for RealFile {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(with_room(&self.path, Share::All, || Ok(self.backend.set_len(len)?))?)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(with_room(&self.path, Share::All, || Ok(self.backend.write(offset, data)?))?)
+    }
+
+    unchanged! {
+        len() -> u64;
+        read(offset: u64, out: &mut [u8]) -> ();
+        sync_data() -> ();
+        close() -> ();
+        try_lock_range(start: Bound<u64>, end: Bound<u64>) -> bool;
+        try_lock_shared_range(start: Bound<u64>, end: Bound<u64>) -> bool;
+        lock_range(start: Bound<u64>, end: Bound<u64>) -> ();
+        lock_shared_range(start: Bound<u64>, end: Bound<u64>) -> ();
+        unlock_range(start: Bound<u64>, end: Bound<u64>) -> ();
+        query_lock_range(start: Bound<u64>, end: Bound<u64>) -> bool;
     }
 }
 

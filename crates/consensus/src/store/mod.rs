@@ -32,7 +32,7 @@ use std::path::{Path, PathBuf};
 
 pub use log::LogReader;
 pub use machine::{Applied, StateMachine};
-pub use open::{Identity, Opened, StoreHandle, open};
+pub use open::{Identity, Opened, StoreHandle, open, reserve_file};
 pub use successor::{Referral, Start, Successor};
 
 #[cfg(test)]

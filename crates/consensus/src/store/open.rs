@@ -9,7 +9,7 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use howdah_core::cluster::plans::succession::Rival;
@@ -36,6 +36,11 @@ use crate::types::{LogId, Snapshot};
 /// The directory of the database. Its name begins with `db-`, as in format 1, so that version 0.1.0 does not reject it
 /// as an unknown file, but reads the mark and reports a newer format.
 const DATABASE_DIR: &str = "db-redb";
+
+/// The file that keeps space free for the store in `dir`. Earlier versions accept further files only beside the database.
+pub fn reserve_file(dir: &Path) -> PathBuf {
+    dir.join(DATABASE_DIR).join("reserve")
+}
 
 /// Makes the files in `dir` and its subdirectories durable. A store that was copied here may be only in the page
 /// cache, and a snapshot is never written again.
@@ -107,7 +112,7 @@ impl StoreHandle {
 
 fn encode_identity(identity: &Identity) -> io::Result<Vec<u8>> {
     let json = serde_json::to_string(identity).map_err(io::Error::other)?;
-    encode_record(IDENTITY.as_bytes(), &json).map_err(io::Error::other)
+    encode_record(IDENTITY.as_bytes(), &json)
 }
 
 struct Opening<'a, F> {
@@ -227,7 +232,7 @@ impl<F: Files> Opening<'_, F> {
     fn create_database(&self, mut changes: Vec<Change>, progress: &Progress) -> io::Result<()> {
         let dir = self.dir.join(DATABASE_DIR);
         fs::create_dir_all(&dir)?;
-        let record = encode_record(PROGRESS.as_bytes(), progress).map_err(io::Error::other)?;
+        let record = encode_record(PROGRESS.as_bytes(), progress)?;
         changes.push(Change::Put(PROGRESS, record));
         Database::open(self.files.open(&dir.join("db"), true)?)?.commit(changes)?;
         sync_dir(&dir)?;

@@ -15,7 +15,7 @@ use openraft::Membership;
 use openraft::vote::leader_id_adv::LeaderId;
 use serde::{Deserialize, Serialize};
 
-use super::open::Identity;
+use super::open::{Identity, reserve_file};
 use super::snapshot;
 use crate::types::{LogId, Peer, Snapshot, SnapshotMeta, StoredMembership};
 
@@ -70,6 +70,8 @@ impl Successor {
     /// If the store is to be replaced, moves its files `names` away, and returns what replaces it.
     pub(super) fn take(dir: &Path, names: &[String]) -> io::Result<Option<Self>> {
         if let Some(pending) = Self::read(&dir.join(PENDING))? {
+            // The new store may need its space.
+            let _ = fs::remove_file(reserve_file(dir));
             let kept = dir.join(format!("{SUPERSEDED}{:016x}", pending.replaces));
             fs::create_dir_all(&kept)?;
             names.iter().try_for_each(|name| fs::rename(dir.join(name), kept.join(name)))?;

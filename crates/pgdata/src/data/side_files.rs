@@ -26,6 +26,8 @@ pub enum SideFile {
     Certificates,
     /// The directory for pgBackRest's configuration, scripts, and the data of a restore drill.
     Backup,
+    /// Keeps room for a start on a full volume.
+    Reserve,
     /// The directory of saved diverged WAL.
     LostWal,
     /// The directory of links to WAL that a rewind must not remove. It is beside `pg_wal` if that is elsewhere.
@@ -67,6 +69,7 @@ impl SideFile {
             Self::Sockets => ".sock",
             Self::Certificates => ".tls",
             Self::Backup => ".backup",
+            Self::Reserve => ".reserve",
             Self::LostWal => ".lost",
             Self::KeptWal => ".kept-wal",
             Self::KeptLog => ".kept-log",

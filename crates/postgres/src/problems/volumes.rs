@@ -1,5 +1,6 @@
 //! Checks the volumes and the data directory.
 
+use nix::unistd::AccessFlags;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use howdah_core::Problem;
 use howdah_core::status::problem::{Volume, VolumeState};
 use howdah_core::status::{Detector, Usage};
 use howdah_core::text::Diagnostic;
+use howdah_os::disk::DiskCounters;
 use howdah_os::volume::Space;
 use howdah_pgdata::data::SideFile;
 use howdah_pgdata::data::layout::{missing_tablespace, room_in, tablespace_links};
@@ -20,7 +22,7 @@ use nix::sys::time::TimeSpec;
 
 use crate::local::LocalPostgres;
 
-/// A volume counts as stalled if a small write takes longer than this.
+/// A volume counts as stalled if a small write takes longer than this, and its disk is not busy with other writes.
 const WRITE_LIMIT: Duration = Duration::from_secs(3);
 /// Minimum free space in bytes: four WAL segments. On a very small volume, a fifth of it is
 /// sufficient.
@@ -39,7 +41,12 @@ pub(super) async fn check(postgres: &LocalPostgres) {
         let major = howdah_pgdata::install::data_major(&data).unwrap_or(major);
         (VolumeProblems::find(&data, &raft), missing_tablespace(&data, major))
     };
-    if let Ok((found, missing)) = howdah_os::spawn_blocking(find).await {
+    if let Ok((mut found, missing)) = howdah_os::spawn_blocking(find).await {
+        if let Some(Problem::Volume { state: VolumeState::NearlyFull { largest, .. }, .. }) =
+            &mut found.data
+        {
+            *largest = super::consumers::largest(postgres).await;
+        }
         if let Ok(location) = missing {
             let problem =
                 location.map(|path| Problem::MissingTablespace(path.display().to_string()));
@@ -77,13 +84,21 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
     for (volume, dir) in dirs {
         let path = dir.display().to_string();
         // Errors have checks of their own.
+        let (disk, began) = (device(&dir), tokio::time::Instant::now());
+        let mut before = disk.and_then(DiskCounters::of);
         let mut write = howdah_os::spawn_blocking(move || touch(&dir));
-        if tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
-            let problem = Problem::Volume { volume, path, state: VolumeState::Stalled };
-            postgres.context.problems.set(Detector::Stalled, Some(problem));
-            let _ = write.await;
-            postgres.context.problems.set(Detector::Stalled, None);
+        while tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
+            // The write is only queued behind others, as during a bulk load.
+            let now = disk.and_then(DiskCounters::of);
+            let is_busy =
+                now.zip(before).is_some_and(|(now, then)| now.is_busy_writing(then, WRITE_LIMIT));
+            before = now;
+            let is_stalled = !is_busy || began.elapsed() > postgres.context.timings().longest_grace;
+            let problem =
+                Problem::Volume { volume, path: path.clone(), state: VolumeState::Stalled };
+            postgres.context.problems.set(Detector::Stalled, is_stalled.then_some(problem));
         }
+        postgres.context.problems.set(Detector::Stalled, None);
     }
 }
 
@@ -188,8 +203,13 @@ fn volume(volume: Volume, path: &Path) -> Option<Problem> {
     }
     let Space { total_bytes: total, free_bytes: free, .. } = space;
     let needed = (total / 100 * MIN_FREE_PERCENT).min(1 << 30).max(MIN_FREE.min(total / 5));
-    (free < needed)
-        .then(|| problem(VolumeState::NearlyFull { free_mb: free >> 20, total_mb: total >> 20 }))
+    (free < needed).then(|| {
+        problem(VolumeState::NearlyFull {
+            free_mb: free >> 20,
+            total_mb: total >> 20,
+            largest: None,
+        })
+    })
 }
 
 /// After an error, ext4 in recent kernels refuses writes without marking the mount as read-only. Only the last field of
@@ -206,6 +226,14 @@ fn is_read_only_after_error(mountinfo: &str, device: u64) -> bool {
 /// directory belongs to another user, or if its mode permits more than 0750.
 fn permissions(data_dir: &Path) -> Option<Problem> {
     let meta = std::fs::metadata(data_dir).ok()?;
+    // On an idle cluster, no attempt to save the promise would show this.
+    let parent = howdah_os::files::parent(data_dir);
+    if nix::unistd::access(parent, AccessFlags::W_OK) == Err(nix::errno::Errno::EACCES) {
+        return Some(Problem::CannotVote(Diagnostic(format!(
+            "{} is not writable",
+            parent.display()
+        ))));
+    }
     let path = data_dir.display().to_string();
     let required = nix::unistd::geteuid().as_raw();
     if meta.uid() != required {

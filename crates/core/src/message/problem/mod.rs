@@ -247,6 +247,19 @@ impl Display for Volume {
     }
 }
 
+impl Display for crate::status::problem::Consumer {
+    fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        match self {
+            Self::Relation { name, database } => write!(f, "{name} in database {database}"),
+            Self::UnnamedRelation => f.write_str("one table or index"),
+            Self::Wal => f.write_str("pg_wal"),
+            Self::TemporaryFiles => f.write_str("the directory of temporary files"),
+            Self::Log => f.write_str("PostgreSQL's log"),
+            Self::Kept(path) => f.write_str(path),
+        }
+    }
+}
+
 impl Display for ArchiveObstacle {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         f.write_str(match self {

@@ -75,7 +75,26 @@ pub enum VolumeState {
     NearlyFull {
         free_mb: u64,
         total_mb: u64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        largest: Option<(Consumer, u64)>,
     },
+}
+
+/// What takes the most space on a volume. Its size is given in MB.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Consumer {
+    /// A table or an index, with its schema.
+    Relation {
+        name: String,
+        database: String,
+    },
+    /// The name is unknown, because no server runs.
+    UnnamedRelation,
+    Wal,
+    TemporaryFiles,
+    Log,
+    /// What Howdah keeps of replaced data, in this directory.
+    Kept(String),
 }
 
 /// Something in a configuration that PostgreSQL refuses.

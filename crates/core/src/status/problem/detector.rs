@@ -33,6 +33,8 @@ pub enum Detector {
     BackupVersion,
     NotArchived,
     Permissions,
+    /// The file with the promise cannot be replaced.
+    Identity,
     OldData,
     RoomForCopy,
     LostWal,

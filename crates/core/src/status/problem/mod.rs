@@ -15,8 +15,8 @@ use crate::ids::MemberName;
 use crate::member::view::WaitingCommits;
 use crate::text::Diagnostic;
 pub use details::{
-    ArchiveObstacle, Refusal, Refusals, Side, SlotObstacle, SlotProblem, SyncCommitOverride,
-    VacuumObstacle, Validity, Volume, VolumeState,
+    ArchiveObstacle, Consumer, Refusal, Refusals, Side, SlotObstacle, SlotProblem,
+    SyncCommitOverride, VacuumObstacle, Validity, Volume, VolumeState,
 };
 pub use detector::{Detector, ProblemStore};
 
@@ -155,6 +155,7 @@ pub enum Problem {
     NoSynchronousStandby,
     BeatsUnanswered(Vec<crate::ids::MemberName>),
     NoBeats(Diagnostic),
+    CannotVote(Diagnostic),
     VirtualAddress(Diagnostic),
     WeakPassword,
     CertificatesNotLoaded(Diagnostic),

@@ -6,8 +6,9 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// Less than 5 % is free. The threshold is at most 1 GB, and at least 64 MB or a fifth of the volume. See
         /// [A disk is full](troubleshooting.md#a-disk-is-full).
         VolumeFull = "volume_full", ErrorOnLeader, [PerMember],
-        Problem::Volume { volume: files, path, state: VolumeState::NearlyFull { free_mb: free, total_mb: total } } => {
-            "the volume of {files} ({path}) has only {free} MB of {total} MB free",
+        Problem::Volume { volume: files, path, state: VolumeState::NearlyFull { free_mb: free, total_mb: total, largest } } => {
+            let largest = largest.as_ref().map(|(what, mb)| format!("; {what} takes {mb} MB")).unwrap_or_default();
+            "the volume of {files} ({path}) has only {free} MB of {total} MB free{largest}",
             "free some space, or enlarge the volume; PostgreSQL stops when it is full"
         }
         /// The kernel has usually remounted it after an I/O error.
@@ -48,6 +49,11 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         WrongMode = "wrong_mode", ErrorOnLeader, [PerMember], Problem::WrongMode { path, mode } => {
             "{path} has mode {mode:04o}, but PostgreSQL requires 0700 or 0750",
             "run `chmod 700 {path}`"
+        }
+        /// A member records its [promise](protocol.md#promise-and-ballot) in a file beside the data directory.
+        CannotVote = "cannot_vote", Error, [PerMember], Problem::CannotVote(cause) => {
+            "it cannot record a promise, so it could not vote in an election: {cause}",
+            "let PostgreSQL's user create files in the directory that contains the data directory"
         }
         /// A [copy](postgresql.md#when-data-is-replaced) or a restore is written beside the present data.
         NoRoomForCopy = "no_room_for_copy", Advice, [PerMember], Problem::NoRoomForCopy => {
