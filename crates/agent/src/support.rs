@@ -1,8 +1,9 @@
-//! The agent's part in early elections: it gives the guard the addresses for beats, and proposes the guard's withdrawals.
+//! The agent's part in early elections and grace: it gives the guard the addresses for beats, and proposes the guard's withdrawals.
 //! Witnesses do the same.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use howdah_core::{ClusterState, Incarnation, MemberName, NodeId, Problem};
 use howdah_guard::client::GuardClient;
 use howdah_guard::support::Pace;
 use howdah_guard::support::datagram::Key;
-use howdah_guard::wire::{Network, Reply, Request};
+use howdah_guard::wire::{GraceNetwork, Network, Reply, Request};
 use howdah_node::NodeHandle;
 use howdah_os::lookup::Lookup;
 use tokio::sync::{oneshot, watch};
@@ -101,25 +102,37 @@ async fn configure((node, guard, reports): (Arc<NodeHandle>, GuardClient, Report
     let mut lookups = BTreeMap::new();
     let mut unanswered = BTreeMap::new();
     let mut known = None;
+    let log_dir = node.config.raft.data_dir.clone();
+    let log_device = howdah_os::spawn_blocking(move || Some(log_dir.metadata().ok()?.dev()));
+    let log_device = log_device.await.ok().flatten();
     loop {
         let state = node.state();
         // During a drill, the leader imitates a failed machine.
         let sends = !*is_silent.borrow_and_update();
         let is_wanted = state.needs_beats();
-        let peers =
+        let mut peers =
             if sends { resolve(&node, &state, &mut lookups).await } else { BTreeMap::new() };
-        let network =
-            state.secrets.as_ref().filter(|_| is_wanted || known.is_some()).map(|secrets| {
-                Network {
-                    is_wanted,
-                    listen: node.config.raft.bind_addr,
-                    group: state.cluster_id,
-                    key: Key::derive(&secrets.rewind, state.cluster_id),
-                    me: node.log.status().node_id,
-                    peers,
-                    pace: Pace::of(&state),
-                }
-            });
+        let grace = state.knows_grace().then(|| GraceNetwork {
+            ttl: state.settings.ttl(),
+            peers: state
+                .grace_receivers(&node.me)
+                .filter_map(|name| peers.get(name))
+                .copied()
+                .collect(),
+            log_device,
+        });
+        peers.retain(|name, _| state.beat_receivers(&node.me).any(|receiver| receiver == name));
+        let is_needed = is_wanted || grace.is_some() || known.is_some();
+        let network = state.secrets.as_ref().filter(|_| is_needed).map(|secrets| Network {
+            is_wanted,
+            listen: node.config.raft.bind_addr,
+            group: state.cluster_id,
+            key: Key::derive(&secrets.rewind, state.cluster_id),
+            me: node.log.status().node_id,
+            peers,
+            pace: Pace::of(&state),
+            grace,
+        });
         let mut problem = None;
         if let Some(network) = network.filter(|network| known.as_ref() != Some(network)) {
             match ask(&guard, Request::Network(network.clone())).await {
@@ -149,8 +162,9 @@ async fn resolve(
     state: &ClusterState,
     lookups: &mut BTreeMap<String, Lookup>,
 ) -> BTreeMap<MemberName, (NodeId, SocketAddr)> {
-    let members: Vec<_> = state
+    let members: BTreeMap<_, _> = state
         .beat_receivers(&node.me)
+        .chain(state.grace_receivers(&node.me))
         .filter_map(|name| Some((name, state.any_member(name)?)))
         .collect();
     lookups

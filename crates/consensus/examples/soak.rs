@@ -58,6 +58,7 @@ fn renewal(number: u64) -> Command {
         seen: 0,
         acknowledged: None,
         support: None,
+        grace: None,
         at: None,
     })
 }

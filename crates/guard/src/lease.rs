@@ -2,7 +2,7 @@
 //! simulation and the model checker can run it, too.
 //!
 //! - The newest renewal (epoch, number of renewals) sets the deadline.
-//! - An expired deadline is never extended.
+//! - Grace can postpone the deadline, but an expired deadline is never extended.
 //! - A deadline becomes earlier only if the request permits it.
 //! - An action is permitted only under the armed epoch (for which the deadline was set), before
 //!   the deadline, and if the machine was not suspended since the deadline was set.
@@ -44,6 +44,8 @@ pub struct Lease {
     state: State,
     /// The newest renewal that set or removed a deadline.
     newest: Option<(Epoch, u64)>,
+    /// The lease that is armed lasts at least until this time.
+    grace: BootInstant,
 }
 
 impl Lease {
@@ -51,8 +53,13 @@ impl Lease {
         Self::default()
     }
 
-    /// The current deadline.
+    /// The current deadline, with any grace.
     pub fn armed(&self) -> Option<Armed> {
+        self.renewed().map(|armed| Armed { deadline: armed.deadline.max(self.grace), ..armed })
+    }
+
+    /// The deadline that follows from the newest renewal alone.
+    pub fn renewed(&self) -> Option<Armed> {
         match self.state {
             State::Armed { armed, .. } => Some(armed),
             State::Unarmed | State::Expired => None,
@@ -71,7 +78,7 @@ impl Lease {
                 }
             }
             State::Armed { armed, suspended } => {
-                if lost(&armed, suspended, now).is_some() {
+                if self.lost(&armed, suspended, now).is_some() {
                     return Err(Refusal::Expired);
                 }
                 let newest = (armed.epoch, armed.renewals);
@@ -86,12 +93,30 @@ impl Lease {
         }
         // A permitted cut may end the current lease at once. Any other deadline in the past arrived
         // too late.
-        if new.deadline <= now.boot && !(cut && self.armed().is_some()) {
+        let continues = !cut && self.armed().is_some_and(|armed| armed.epoch == new.epoch);
+        let grace = if continues { self.grace } else { BootInstant::default() };
+        if new.deadline.max(grace) <= now.boot && !(cut && self.armed().is_some()) {
             return Err(Refusal::Expired);
         }
+        self.grace = grace;
         self.newest = Some(key);
         self.state = State::Armed { armed: new, suspended: now.suspended };
         Ok(())
+    }
+
+    /// Postpones the deadline of this epoch, unless it has passed. Returns whether it is later now.
+    pub fn give_grace(&mut self, epoch: Epoch, until: BootInstant, now: Reading) -> bool {
+        let is_later = self.armed().is_some_and(|armed| until > armed.deadline);
+        let is_given = is_later && self.authority(epoch, now).is_ok();
+        if is_given {
+            self.grace = until;
+        }
+        is_given
+    }
+
+    /// Lets the grace end at this time at the latest.
+    pub fn limit_grace(&mut self, until: BootInstant) {
+        self.grace = self.grace.min(until);
     }
 
     /// Removes the deadline.
@@ -101,7 +126,7 @@ impl Lease {
             State::Expired => return Err(Refusal::Expired),
             State::Unarmed => {}
             State::Armed { armed, suspended } => {
-                if lost(&armed, suspended, now).is_some() {
+                if self.lost(&armed, suspended, now).is_some() {
                     return Err(Refusal::Expired);
                 }
                 if key < (armed.epoch, armed.renewals) {
@@ -122,7 +147,7 @@ impl Lease {
             State::Unarmed => Err(Refusal::NotArmed),
             State::Expired => Err(Refusal::Expired),
             State::Armed { armed, suspended } => {
-                if lost(&armed, suspended, now).is_some() {
+                if self.lost(&armed, suspended, now).is_some() {
                     Err(Refusal::Expired)
                 } else if armed.epoch == epoch {
                     Ok(())
@@ -136,7 +161,7 @@ impl Lease {
     /// Reports the loss of the lease, exactly once.
     pub fn expire(&mut self, now: Reading) -> Option<Lost> {
         let State::Armed { armed, suspended } = self.state else { return None };
-        let lost = lost(&armed, suspended, now)?;
+        let lost = self.lost(&armed, suspended, now)?;
         self.state = State::Expired;
         Some(lost)
     }
@@ -153,16 +178,16 @@ impl Lease {
             self.newest = None;
         }
     }
-}
 
-/// Whether the lease is lost, because the deadline has passed or the machine was suspended.
-fn lost(armed: &Armed, suspended: Duration, now: Reading) -> Option<Lost> {
-    let epoch = armed.epoch;
-    if now.boot >= armed.deadline {
-        return Some(Lost { epoch, since: armed.deadline, suspended: false });
+    /// Whether the lease is lost, because the deadline has passed or the machine was suspended.
+    fn lost(&self, armed: &Armed, suspended: Duration, now: Reading) -> Option<Lost> {
+        let (epoch, deadline) = (armed.epoch, armed.deadline.max(self.grace));
+        if now.boot >= deadline {
+            return Some(Lost { epoch, since: deadline, suspended: false });
+        }
+        let slept = now.suspended.saturating_sub(suspended) > SUSPEND;
+        slept.then_some(Lost { epoch, since: now.boot, suspended: true })
     }
-    let slept = now.suspended.saturating_sub(suspended) > SUSPEND;
-    slept.then_some(Lost { epoch, since: now.boot, suspended: true })
 }
 
 #[cfg(test)]

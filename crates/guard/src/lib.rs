@@ -24,6 +24,7 @@ mod fault_injection;
 mod frame;
 #[doc(hidden)]
 pub mod fuzzing;
+pub mod grace;
 pub mod heap;
 pub mod lease;
 mod lock_file;

@@ -1,6 +1,6 @@
 //! Lets the agent suspend PostgreSQL if the guard does not do it in time (rule F2).
 //!
-//! The two processes share a timer of the kernel, which the guard keeps just behind the end of its support. The agent waits
+//! The two processes share a timer of the kernel, which the guard keeps just behind the end of its support or its lease. The agent waits
 //! for it, and so needs no CPU time while the guard runs.
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -41,7 +41,7 @@ impl Watchdog {
         self.timer.as_fd().as_raw_fd()
     }
 
-    /// `end`: when the running primary loses its support; `None` if nothing would have to be suspended.
+    /// `end`: when the running primary loses its support or its lease; `None` if nothing would have to be suspended.
     pub fn set(&mut self, end: Option<BootInstant>, now: BootInstant) {
         self.was_set |= self.due.is_some();
         let due = end.map(|end| now + timer_span((end + DELAY).since(now)));

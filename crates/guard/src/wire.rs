@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::rules::election::support::SupportReport;
 use howdah_core::cluster::support::Terms;
+use howdah_core::member::grace::GraceTerms;
 use howdah_core::{BootInstant, ClusterId, Epoch, Incarnation, MemberName, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -79,6 +80,13 @@ pub enum Request {
         epoch: Epoch,
         renewals: u64,
     },
+    /// Permits grace on these terms.
+    Grace(GraceTerms),
+    /// Gives no more grace for this renewal or for earlier ones.
+    EndGrace {
+        epoch: Epoch,
+        renewals: u64,
+    },
     /// The agent has suspended PostgreSQL, because the guard was late.
     ContinueIfSupported,
     /// Removes the deadline until a newer renewal sets one. The agent sends this in maintenance
@@ -138,6 +146,18 @@ pub struct Network {
     /// The members that get beats while this one leads.
     pub peers: BTreeMap<MemberName, (NodeId, SocketAddr)>,
     pub pace: Pace,
+    /// `None` unless all members know grace.
+    #[serde(default)]
+    pub grace: Option<GraceNetwork>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GraceNetwork {
+    pub ttl: Duration,
+    /// The guards that are asked while this member leads.
+    pub peers: Vec<(NodeId, SocketAddr)>,
+    /// The device that has the replicated log.
+    pub log_device: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

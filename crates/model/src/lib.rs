@@ -16,6 +16,7 @@
 
 mod act;
 pub mod explore;
+pub mod grace;
 mod log;
 mod start;
 mod step;

@@ -46,6 +46,7 @@ impl World {
                     seen,
                     acknowledged: None,
                     support: None,
+                    grace: None,
                     at: None,
                 }));
             }

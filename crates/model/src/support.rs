@@ -137,6 +137,7 @@ impl World {
                     seen,
                     acknowledged: None,
                     support,
+                    grace: None,
                     at: None,
                 });
             }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use howdah_core::cluster::sync::Mode;
+use howdah_model::grace::SlowLog;
 
 use howdah_core::{FEATURE_LEVEL, Settings};
 use howdah_model::explore::{Counts, Explored, explore};
@@ -100,4 +101,16 @@ fn the_primary_of_an_epoch_that_its_supporters_revoke_is_suspended() {
         rules: howdah_core::safety_rules::ALL,
     };
     holds("early elections", &explore(model, LIMIT));
+}
+
+#[test]
+fn grace_has_ended_when_an_election_opens() {
+    let rules = howdah_core::safety_rules::ALL;
+    for (what, model) in [
+        ("grace with late renewals", SlowLog { ticks: 5, renewals: 3, restarts: 0, rules }),
+        ("grace with a very late renewal", SlowLog { ticks: 3, renewals: 4, restarts: 0, rules }),
+        ("grace with a restart", SlowLog { ticks: 7, renewals: 2, restarts: 1, rules }),
+    ] {
+        holds(what, &explore(model, LIMIT));
+    }
 }

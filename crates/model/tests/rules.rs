@@ -7,6 +7,7 @@ use howdah_core::Settings;
 use howdah_core::cluster::sync::Mode;
 use howdah_core::safety_rules::{ALL, SafetyRules, with_rules};
 use howdah_model::explore::explore;
+use howdah_model::grace::SlowLog;
 use howdah_model::support::Supporters;
 use howdah_model::{Budget, Clocks};
 use howdah_testkit::sim::explore::{Explorer, Scenario};
@@ -107,4 +108,26 @@ macro_rules! early_elections {
 early_elections! {
     support_from_send, support_drift_margin, suspend_margin, supporter_overlap, final_withdrawal, same_renewal, same_guard,
     enforce_first, enforce_while_supported, drop_last, supporters_seen,
+}
+
+macro_rules! grace {
+    ($($rule:ident: $ticks:literal, $renewals:literal, $restarts:literal;)*) => {$(
+        #[test]
+        fn $rule() {
+            let rules = SafetyRules { $rule: false, ..ALL };
+            let model = SlowLog { ticks: $ticks, renewals: $renewals, restarts: $restarts, rules };
+            let explored = explore(model, LIMIT);
+            let violated = explored.violations.first().map(|(name, _)| *name);
+            assert_eq!(violated, Some("the primary of an expired epoch has ended"), "{explored}");
+        }
+    )*};
+}
+
+// The ticks, renewals and restarts that show each.
+grace! {
+    grace_from_send: 5, 2, 0;
+    grace_consent: 5, 2, 0;
+    unnamed_wait: 5, 2, 0;
+    grace_offer_first: 5, 2, 0;
+    grace_seen: 3, 4, 0;
 }

@@ -16,12 +16,14 @@ use tokio::sync::watch;
 /// Limits the memory that callers with invented names can occupy.
 const MAX_SOURCES: usize = 1024;
 
-/// How long this member may act as the leader.
+/// What this member's guard knows of the lease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OwnLease {
     /// The epoch for which the guard has a deadline.
     pub armed: Option<Epoch>,
     pub deadline: Option<BootInstant>,
+    /// If another member leads: until when this member's guard has given it grace.
+    pub promised_until: BootInstant,
 }
 
 #[derive(Debug, Default)]

@@ -112,8 +112,8 @@ fn leader(
         Some(deadline.unwrap_or(BootInstant(0)))
     } else {
         // The holder's own deadline is earlier, because it is calculated from the time before the
-        // renewal was sent.
-        Some(record_times.renewed + Duration::from_millis(record.ttl_ms))
+        // renewal or the beat was sent.
+        Some(lease.promised_until.max(record_times.renewed + Duration::from_millis(record.ttl_ms)))
     };
     let status = view.recent_status(name);
     let opened = status.is_some_and(|status| status.open_epoch == Some(record.epoch));
@@ -363,7 +363,7 @@ mod tests {
         scenario.own = scenario.status("n2").clone();
         assert_eq!(scenario.topology().leader, None, "the guard has no deadline yet");
         let deadline = Some(BootInstant(103 * SECOND));
-        scenario.lease = OwnLease { armed: Some(Epoch(2)), deadline };
+        scenario.lease = OwnLease { armed: Some(Epoch(2)), deadline, ..OwnLease::default() };
         assert_eq!(scenario.topology().leader, None, "the deadline is that of an earlier epoch");
         scenario.lease.armed = Some(Epoch(3));
         assert_eq!(scenario.topology().leader.unwrap().until, deadline);

@@ -2,7 +2,7 @@
 
 use howdah_core::{BootInstant, ClusterId};
 use howdah_guard::support::Support;
-use howdah_guard::support::datagram::{Datagram, Key, SIZE};
+use howdah_guard::support::datagram::{Datagram, Key, Kind, SIZE};
 use howdah_guard::support::promise::Beat;
 
 /// Input: a datagram. Its first bytes are also used as the fields of one that has a valid HMAC.
@@ -18,8 +18,14 @@ pub fn beats(bytes: &[u8]) -> bool {
         sent: BootInstant(field(3)),
         promise,
     };
-    let answered_by = (field(6) != 0).then_some(howdah_core::Incarnation(field(6)));
-    let datagram = Datagram { beat, node: howdah_core::NodeId(field(5)), answered_by };
+    let by = howdah_core::Incarnation(field(6));
+    let kind = match field(0) % 4 {
+        0 => Kind::Beat,
+        1 => Kind::Answer(by),
+        2 => Kind::GraceBeat,
+        _ => Kind::GraceAnswer { is_overloaded: by.0.is_multiple_of(2) },
+    };
+    let datagram = Datagram { beat, node: howdah_core::NodeId(field(5)), kind };
     let mut encoded = datagram.encode(&key);
     assert_eq!(
         (Datagram::decode(&encoded, &key), Datagram::decode(&encoded, &other)),
@@ -30,7 +36,7 @@ pub fn beats(bytes: &[u8]) -> bool {
 
     let (mut support, now) = (Support::default(), BootInstant(field(0)));
     support.receive_beat(&beat, now);
-    support.receive_answer(&"n2".into(), answered_by.unwrap_or_default(), &beat, now);
+    support.receive_answer(&"n2".into(), by, &beat, now);
     support.tick(None, now);
     Datagram::decode(bytes, &key).is_some()
 }

@@ -152,7 +152,11 @@ fn check_status(situation: &Situation) {
 fn check_routes(situation: &Situation) {
     let mut seen = RecordTimes::new(NOW);
     seen.take_in(situation.state.leader.as_ref(), NOW);
-    let lease = OwnLease { armed: Some(situation.state.epoch()), deadline: Some(NOW) };
+    let lease = OwnLease {
+        armed: Some(situation.state.epoch()),
+        deadline: Some(NOW),
+        ..OwnLease::default()
+    };
     for lease in [OwnLease::default(), lease] {
         let topology: Topology =
             current_topology(&situation.cluster_view(), &ProxyConfig::default(), lease, &seen);

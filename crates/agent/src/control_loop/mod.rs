@@ -360,6 +360,8 @@ impl ControlLoop {
             cause: failed.why.clone(),
         });
         problems.set(Detector::Failing, failing);
+        problems
+            .set(Detector::Identity, self.member.save_failure().cloned().map(Problem::CannotVote));
         let checks =
             self.member.stops_clients().map(|failing| match failing.symptom.affects_logins() {
                 true => Problem::SessionsFail(failing.cause.clone()),

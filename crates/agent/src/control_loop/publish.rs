@@ -86,7 +86,11 @@ impl ControlLoop {
         });
         let node = &self.context.node;
         let lease = self.member.lease();
-        node.statuses.publish_lease(OwnLease { armed: lease.armed, deadline: lease.deadline });
+        node.statuses.publish_lease(OwnLease {
+            armed: lease.armed,
+            deadline: lease.deadline,
+            promised_until: self.member.grace_promised_until(),
+        });
         node.statuses.publish(status);
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use howdah_backup::worker::{new_data, survivor};
 use howdah_core::Command;
-use howdah_core::member::host::{Answer, HostEvent, HostRequest, TaskId};
+use howdah_core::member::host::{Answer, HostEvent, HostRequest, RepairFailure, TaskId};
 use howdah_core::text::Diagnostic;
 use howdah_node::{Proposer, clock};
 use howdah_pgdata::failpoint;
@@ -20,6 +20,7 @@ use howdah_postgres::error::RequestError;
 
 use super::ControlLoop;
 use crate::context::Context;
+use crate::upkeep::room;
 use crate::{fetch, hand_over, upgrade};
 
 impl ControlLoop {
@@ -43,6 +44,13 @@ impl ControlLoop {
 async fn carry_out(context: &Context, request: HostRequest) -> Result<Answer, RequestError> {
     failpoint::of_request(&request, "begun");
     let began = clock::boot();
+    match request {
+        HostRequest::Start(_) | HostRequest::PrepareRewind { .. } => {
+            room::before_start(context).await
+        }
+        HostRequest::AdmitClients => room::before_clients(context).await,
+        _ => {}
+    }
     let result = run(context, request.clone()).await;
     if matches!(request, HostRequest::PreparePrimary { .. } | HostRequest::RemoveOldData) {
         fetch::discard_wal(context).await;
@@ -58,28 +66,33 @@ async fn carry_out(context: &Context, request: HostRequest) -> Result<Answer, Re
     }
     tracing::trace!(took = ?clock::boot().since(began), ?request, "request ended");
     match result {
-        Err(RequestError::SourceIsFull(why)) => Ok(Answer::SourceIsFull(Diagnostic(why))),
+        Err(RequestError::SourceIsFull(why)) => {
+            Ok(Answer::RepairFailed(RepairFailure::SourceIsFull, Diagnostic(why)))
+        }
+        Err(RequestError::SourceFailed(why)) => {
+            Ok(Answer::RepairFailed(RepairFailure::Source, Diagnostic(why)))
+        }
         other => other,
     }
 }
 
 async fn run(context: &Context, request: HostRequest) -> Result<Answer, RequestError> {
-    let postgres = &context.postgres;
+    let (postgres, server) = (&context.postgres, &context.postgres.server);
     match request {
         HostRequest::Save(identity) => postgres.data.save_identity(identity).await?,
-        HostRequest::Arm(arming) => postgres.server.arm(arming).await?,
-        HostRequest::Enforce { epoch, seen, terms } => {
-            postgres.server.enforce(epoch, seen, terms).await?
-        }
+        HostRequest::Arm(arming) => server.arm(arming).await?,
+        HostRequest::Enforce { epoch, seen, terms } => server.enforce(epoch, seen, terms).await?,
+        HostRequest::Grace(terms) => server.set_grace_terms(terms).await?,
+        HostRequest::EndGrace { epoch, renewals } => server.end_grace(epoch, renewals).await?,
         HostRequest::Disarm { epoch, renewals, lease_lost } => {
-            postgres.server.disarm(epoch, renewals, lease_lost).await?;
+            server.disarm(epoch, renewals, lease_lost).await?;
         }
         HostRequest::Propose { command, limit } => propose(context, *command, limit).await?,
         HostRequest::FindServer => return find_server(context).await,
         HostRequest::ShutDown { is_urgent } => return shut_down(context, is_urgent).await,
         HostRequest::Checkpoint => return checkpoint::complete(postgres).await,
         HostRequest::UnblockReplay => return end_sessions::unblock_replay(postgres).await,
-        HostRequest::Kill => postgres.server.kill().await?,
+        HostRequest::Kill => server.kill().await?,
         HostRequest::EndWalReceiver { epoch } => {
             return promise::end_walreceiver(postgres, epoch).await;
         }
@@ -91,14 +104,14 @@ async fn run(context: &Context, request: HostRequest) -> Result<Answer, RequestE
         HostRequest::AddWal(wanted) => Box::pin(fetch_wal::add(postgres, &wanted)).await?,
         HostRequest::FindMissingWal => return find_missing_wal(context).await,
         HostRequest::Start(start) => return start::start(postgres, start).await,
-        HostRequest::Reload => postgres.server.reload().await?,
+        HostRequest::Reload => server.reload().await?,
         HostRequest::CompareWal { source, fork } => {
             return compare_wal::compare(postgres, &source, fork).await;
         }
         HostRequest::Follow(upstream) => follow::follow(postgres, &upstream).await?,
         HostRequest::Initdb => new_data::first(&context.backups).await?,
         HostRequest::PrepareRewind { source, epoch, fork } => {
-            rebuild::prepare_rewind(postgres, &source, epoch, fork).await?;
+            return rebuild::prepare_rewind(postgres, &source, epoch, fork).await;
         }
         HostRequest::Rewind { source, fork } => {
             new_data::rewind(&context.backups, &source, fork).await?

@@ -217,6 +217,7 @@ pub fn renewal(number: u64) -> Command {
         seen: 0,
         acknowledged: None,
         support: None,
+        grace: None,
         at: None,
     })
 }

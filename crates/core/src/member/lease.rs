@@ -43,6 +43,8 @@ pub struct Lease {
     deadline: Option<BootInstant>,
     /// The guard's deadline.
     armed: Option<Arming>,
+    /// See `GraceReport::deadline`.
+    pub grace: Option<(Epoch, BootInstant)>,
     own_renewal: bool,
     /// When the newest applied renewal was sent.
     renewed: Option<BootInstant>,
@@ -78,6 +80,7 @@ impl Lease {
             withheld: false,
             deadline: None,
             armed: None,
+            grace: None,
             own_renewal: false,
             renewed: None,
             void_before: now,
@@ -228,10 +231,11 @@ impl Lease {
 
     /// The input for `decide`.
     pub fn view(&self) -> LeaseView {
+        let grace = self.grace.filter(|(epoch, _)| *epoch == self.key.epoch).map(|(_, end)| end);
         LeaseView {
             record_seen: self.record_seen,
             election_seen: self.election_seen,
-            deadline: self.deadline,
+            deadline: self.deadline.map(|deadline| deadline.max(grace.unwrap_or_default())),
             armed: self.armed.map(|armed| armed.epoch),
             own_renewal: self.own_renewal,
             renewal_sent: self.last_sent,

@@ -11,9 +11,11 @@ use nix::sys::signal::Signal;
 
 use super::Guard;
 use super::kill::{KillReason, send};
+use super::overload::OverloadWatch;
+use crate::grace::Grace;
 use crate::log::log;
 use crate::procfs::Scan;
-use crate::support::datagram::{self, Datagram};
+use crate::support::datagram::{self, Datagram, Kind};
 use crate::terms::Refusal;
 use crate::wire::{Event, Network};
 
@@ -22,15 +24,17 @@ const DATAGRAMS_PER_TURN: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Beats {
-    /// Opened when early elections are first wanted.
+    /// Opened when early elections or grace are first wanted.
     pub socket: Option<UdpSocket>,
-    network: Option<Network>,
+    pub network: Option<Network>,
+    pub grace: Grace,
+    pub overload: OverloadWatch,
     /// What the running agent knows.
     pub reported: SupportReport,
 }
 
 impl Beats {
-    fn send(&self, datagram: &Datagram, to: SocketAddr) {
+    pub fn send(&self, datagram: &Datagram, to: SocketAddr) {
         let (Some(socket), Some(network)) = (&self.socket, &self.network) else { return };
         let to = match (network.listen, to.ip()) {
             (SocketAddr::V6(_), IpAddr::V4(ip)) => {
@@ -48,13 +52,16 @@ impl Guard {
         let before = self.beats.network.take();
         if before.as_ref().is_some_and(|before| before.group != network.group) {
             self.support.join_other_group();
+            self.beats.grace.join_other_group();
         }
         self.beats.socket.take_if(|_| before.is_some_and(|before| before.listen != network.listen));
         let listen = network.listen;
         let is_wanted = network.is_wanted;
         self.support.configure(is_wanted, network.pace, network.peers.keys().cloned().collect());
+        let grace_ttl = network.grace.as_ref().map(|grace| grace.ttl);
+        self.beats.grace.configure(grace_ttl);
         self.beats.network = Some(network);
-        if is_wanted && self.beats.socket.is_none() {
+        if (is_wanted || grace_ttl.is_some()) && self.beats.socket.is_none() {
             let socket = UdpSocket::bind(listen)
                 .and_then(|socket| socket.set_nonblocking(true).map(|()| socket));
             let what = format!("listen on {listen} with UDP");
@@ -90,27 +97,38 @@ impl Guard {
             let Some(received) = Datagram::decode(&buffer[..length], &network.key) else {
                 continue;
             };
-            let Datagram { beat, node, answered_by } = received;
-            if let Some(incarnation) = answered_by {
-                for (name, _) in network.peers.iter().filter(|(_, (id, _))| *id == node) {
-                    self.support.receive_answer(name, incarnation, &beat, boot_now());
+            let Datagram { beat, node, kind } = received;
+            match kind {
+                Kind::Answer(by) => {
+                    for (name, _) in network.peers.iter().filter(|(_, (id, _))| *id == node) {
+                        self.support.receive_answer(name, by, &beat, boot_now());
+                    }
                 }
-            } else if node == network.me && self.support.receive_beat(&beat, boot_now()) {
-                self.beats
-                    .send(&Datagram { answered_by: Some(self.incarnation), ..received }, from);
+                Kind::GraceAnswer { is_overloaded } => {
+                    self.beats.grace.receive_answer(node, beat, is_overloaded, boot_now());
+                }
+                Kind::Beat | Kind::GraceBeat if node != network.me => {}
+                Kind::Beat if self.support.receive_beat(&beat, boot_now()) => {
+                    self.beats
+                        .send(&Datagram { kind: Kind::Answer(self.incarnation), ..received }, from);
+                }
+                Kind::Beat => {}
+                Kind::GraceBeat => self.answer_grace_beat(received, from),
             }
         }
+        self.continue_grace();
         for (name, beat) in self.support.tick(self.lease.armed(), boot_now()) {
             if let Some((node, to)) =
                 self.beats.network.as_ref().and_then(|network| network.peers.get(&name))
             {
-                self.beats.send(&Datagram { beat, node: *node, answered_by: None }, *to);
+                self.beats.send(&Datagram { beat, node: *node, kind: Kind::Beat }, *to);
             }
         }
     }
 
     pub(super) fn report_support(&mut self) {
-        let report = self.support.report(self.lease.armed(), boot_now());
+        let grace = Some(self.beats.grace.report(&self.lease));
+        let report = SupportReport { grace, ..self.support.report(self.lease.armed(), boot_now()) };
         if report != self.beats.reported {
             self.beats.reported = report.clone();
             self.send_event(Event::Support(report));
@@ -131,7 +149,9 @@ impl Guard {
             log!("too few members answer the heartbeats, so PostgreSQL is suspended");
         }
         // The watchdog is set during all the time in which PostgreSQL can run.
-        let end = epoch.and_then(|epoch| self.support.ends_at(epoch));
+        let deadline = self.lease.armed().map(|armed| armed.deadline);
+        let end =
+            epoch.and_then(|epoch| self.support.ends_at(epoch).into_iter().chain(deadline).min());
         self.watchdog.set(end.filter(|_| !self.support.is_suspended()), boot_now());
         if change == Some(false) {
             self.signal_all(Signal::SIGCONT);

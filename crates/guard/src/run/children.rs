@@ -187,6 +187,7 @@ impl Guard {
             Agent::Dead { .. } => Duration::ZERO,
         };
         self.quick_exits = remaining_quick_exits(self.quick_exits, ran_for);
+        self.beats.grace.configure(None);
         self.link = None;
         self.agent = Agent::Dead { restart: None, clean_scans: 0, why: None };
         self.kill_helpers();

@@ -191,6 +191,7 @@ impl Guard {
         }
         self.lease.reset();
         self.support.forget_terms();
+        self.beats.grace.forget_terms();
         log!("no process of PostgreSQL is left {} ms after the deadline", took.as_millis());
         self.send_event(Event::DeadlineFired { epoch, new_incarnation: self.incarnation, took });
     }

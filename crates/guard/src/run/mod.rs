@@ -7,11 +7,13 @@
 mod address;
 mod beats;
 mod children;
+mod grace;
 mod halt;
 mod init;
 mod kill;
 pub(crate) mod link;
 mod memory;
+mod overload;
 mod requests;
 mod setup;
 mod shutdown;
@@ -299,6 +301,7 @@ impl Guard {
             self.agent.due(self.options.agent_timeout),
             self.shutdown.due(),
             self.support.wake_at(self.lease.armed(), now),
+            self.beats.grace.wake_at(&self.lease, now),
             self.killing.as_ref().map(|killing| killing.due(now)),
         ];
         for due in dues.into_iter().flatten() {

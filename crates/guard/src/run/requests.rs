@@ -70,6 +70,10 @@ impl Guard {
                 let withdrawn = self.support.withdraw(epoch, renewals, boot_now());
                 withdrawn.map_or_else(Reply::Refused, |()| Reply::Status(self.status()))
             }
+            Request::Grace(terms) => done(self.set_grace_terms(terms)),
+            Request::EndGrace { epoch, renewals } => {
+                done(self.beats.grace.end(epoch, renewals, boot_now()))
+            }
             Request::ContinueIfSupported => {
                 self.continue_if_supported();
                 Reply::Done
@@ -134,7 +138,7 @@ impl Guard {
         if !has_support {
             self.support.relax(armed.epoch, armed.renewals);
         }
-        self.extend_vip(Some(armed));
+        self.extend_vip(self.lease.armed());
         if first {
             self.keep_used_pages();
         }
@@ -150,6 +154,7 @@ impl Guard {
         self.lease.disarm(epoch, renewals, Reading::take())?;
         if lease_lost {
             self.support.forget_terms();
+            self.beats.grace.forget_terms();
         } else {
             self.support.relax(epoch, renewals);
         }

@@ -11,6 +11,9 @@ use super::promise::Beat;
 /// The first field names the format and the direction.
 const BEAT: u64 = u64::from_be_bytes(*b"HWDHBT01");
 const ANSWER: u64 = u64::from_be_bytes(*b"HWDHAN01");
+const GRACE_BEAT: u64 = u64::from_be_bytes(*b"HWDHGB01");
+const GRACE_ANSWER: u64 = u64::from_be_bytes(*b"HWDHGA01");
+const OVERLOADED_ANSWER: u64 = u64::from_be_bytes(*b"HWDHGO01");
 const FIELDS: usize = 7;
 /// The fields, and their HMAC.
 pub const SIZE: usize = FIELDS * 8 + 32;
@@ -42,15 +45,28 @@ pub struct Datagram {
     pub beat: Beat,
     /// The supporter. Its address proves nothing: two names can lead to one guard, and an answer can come from another one.
     pub node: NodeId,
-    /// In an answer: the incarnation of the supporter's guard.
-    pub answered_by: Option<Incarnation>,
+    pub kind: Kind,
+}
+
+/// `Answer` has the incarnation of the guard that sends it. A guard that is too old for grace ignores the last two.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Beat,
+    Answer(Incarnation),
+    GraceBeat,
+    GraceAnswer { is_overloaded: bool },
 }
 
 impl Datagram {
     pub fn encode(&self, key: &Key) -> Vec<u8> {
         let Beat { epoch, renewals, sent, promise } = self.beat;
-        let (kind, incarnation) =
-            self.answered_by.map_or((BEAT, 0), |incarnation| (ANSWER, incarnation.0));
+        let (kind, incarnation) = match self.kind {
+            Kind::Beat => (BEAT, 0),
+            Kind::Answer(by) => (ANSWER, by.0),
+            Kind::GraceBeat => (GRACE_BEAT, 0),
+            Kind::GraceAnswer { is_overloaded: false } => (GRACE_ANSWER, 0),
+            Kind::GraceAnswer { is_overloaded: true } => (OVERLOADED_ANSWER, 0),
+        };
         let promise_ns = (BootInstant(0) + promise).0;
         let fields: [u64; FIELDS] =
             [kind, epoch.0, renewals, sent.0, promise_ns, self.node.0, incarnation];
@@ -66,9 +82,13 @@ impl Datagram {
         let fields: &[[u8; 8]; FIELDS] = body.as_chunks().0.try_into().ok()?;
         let [kind, epoch, renewals, sent, promise_ns, node, incarnation] =
             fields.map(u64::from_be_bytes);
-        let answered_by = match kind {
-            BEAT => None,
-            ANSWER => Some(Incarnation(incarnation)),
+        let by = Incarnation(incarnation);
+        let kind = match kind {
+            BEAT => Kind::Beat,
+            ANSWER => Kind::Answer(by),
+            GRACE_BEAT => Kind::GraceBeat,
+            GRACE_ANSWER => Kind::GraceAnswer { is_overloaded: false },
+            OVERLOADED_ANSWER => Kind::GraceAnswer { is_overloaded: true },
             _ => return None,
         };
         let beat = Beat {
@@ -77,6 +97,6 @@ impl Datagram {
             sent: BootInstant(sent),
             promise: Duration::from_nanos(promise_ns),
         };
-        Some(Self { beat, node: NodeId(node), answered_by })
+        Some(Self { beat, node: NodeId(node), kind })
     }
 }

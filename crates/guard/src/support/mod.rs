@@ -181,6 +181,7 @@ impl Support {
             is_suspended: self.is_suspended,
             promise_ms: terms.map(|_| howdah_core::millis(self.rounds.promise(now))),
             silent_epoch: self.listener.silent_epoch(),
+            grace: None,
         }
     }
 }

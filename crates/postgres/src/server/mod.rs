@@ -88,6 +88,19 @@ impl Server {
         }
     }
 
+    /// See [`howdah_core::member::host::HostRequest::Grace`].
+    pub async fn set_grace_terms(
+        &self,
+        terms: howdah_core::member::grace::GraceTerms,
+    ) -> Result<(), RequestError> {
+        expect_done(self.guard(Request::Grace(terms), GUARD_LIMIT).await?)
+    }
+
+    /// See [`howdah_core::member::host::HostRequest::EndGrace`].
+    pub async fn end_grace(&self, epoch: Epoch, renewals: u64) -> Result<(), RequestError> {
+        expect_done(self.guard(Request::EndGrace { epoch, renewals }, GUARD_LIMIT).await?)
+    }
+
     /// Makes the guard suspend the primary of this epoch whenever these terms are not met.
     pub async fn enforce(
         &self,

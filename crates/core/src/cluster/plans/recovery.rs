@@ -213,6 +213,7 @@ impl ClusterState {
             record.node_replaced = true;
             record.paused = false;
             record.support = None;
+            record.grace = None;
         }
         self.election = None;
         self.transfer = None;

@@ -133,6 +133,7 @@ pub(crate) fn grant(state: &mut ClusterState, to: MemberName, incarnation: Incar
         reserved,
         node_replaced: false,
         support: None,
+        grace: None,
     });
     state.election = None;
     state.switchover = None;

@@ -10,6 +10,7 @@ pub mod access_control;
 pub mod activity;
 pub mod backup;
 pub mod fitness;
+pub mod grace;
 pub mod history;
 pub mod lineage;
 pub mod membership;

@@ -71,6 +71,9 @@ pub struct LeaderRecord {
     /// If this is set, an election can open before the lease has expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub support: Option<crate::cluster::support::Support>,
+    /// If this is set, the lease can outlast its `ttl` while the log is slow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grace: Option<super::grace::GraceGuards>,
 }
 
 /// Why an election was opened.

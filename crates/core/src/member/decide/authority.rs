@@ -68,8 +68,17 @@ pub(super) fn renewal(view: &View<'_>) -> Renewal {
     Renewal { action: Some(Action::Renew { epoch: record.epoch, paused, support }), wake_at: None }
 }
 
+/// The guard may have grace that an agent which has lacked memory or a CPU does not know of yet. If the guard hangs instead,
+/// its watchdog suspends PostgreSQL at the deadline.
 fn expired(view: &View<'_>) -> bool {
-    view.lease.deadline.is_some_and(|deadline| view.now >= deadline)
+    let has_grace = view.own_lease().is_some_and(|record| record.grace.is_some());
+    let unreported = if has_grace { view.timings.longest_grace } else { Duration::ZERO };
+    view.lease.deadline.is_some_and(|deadline| view.now >= deadline + unreported)
+}
+
+/// The time limits that follow from the `ttl` of this lease.
+pub(super) fn timings_of(view: &View<'_>, record: &LeaderRecord) -> Timings {
+    Timings::new(view.state.settings.profile, Duration::from_millis(record.ttl_ms))
 }
 
 /// Whether the deadline was extended by the renewal that was sent at `sent`, or by one that was sent up to half a
@@ -182,7 +191,7 @@ pub(super) fn release_previous_incarnation(view: &View<'_>) -> Option<Decision> 
 pub(super) fn first_renewal_limit(view: &View<'_>, record: &LeaderRecord) -> Duration {
     let elapsed = view.now.since(view.lease.record_seen);
     let reports = view.peers.get(&record.holder).is_some_and(|peer| peer.age < elapsed);
-    let of_lease = Timings::new(view.state.settings.profile, Duration::from_millis(record.ttl_ms));
+    let of_lease = timings_of(view, record);
     if view.state.transfer.is_some() && reports {
         of_lease.first_renewal_after_switchover
     } else {

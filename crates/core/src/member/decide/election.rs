@@ -6,6 +6,7 @@
 use super::{authority, closing, cut_off, sync};
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, OpenElection};
+use crate::cluster::grace::Expiry;
 use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::{Election, Ineligible, LeaseState, OpenReason};
 use crate::ids::{BootInstant, WallTime};
@@ -29,7 +30,8 @@ pub(super) enum Lapse {
 
 /// If the lease was released, a member opens an election immediately. If the lease is held, a member does so when the
 /// leader record has not changed for a full `ttl`, or for `first_renewal_limit` if the holder has never renewed the
-/// lease. This time is measured from the moment at which the member applied the last change.
+/// lease. This time is measured from the moment at which the member applied the last change. Grace
+/// prolongs the wait (rule G2).
 pub(super) fn lapse(view: &View<'_>) -> Lapse {
     let Some(record) = &view.state.leader else { return Lapse::Never };
     // After a recovery, a survivor that has not joined yet could still help the old group to renew a lease (rule S12).
@@ -54,7 +56,14 @@ pub(super) fn lapse(view: &View<'_>) -> Lapse {
         LeaseState::Held => (ttl, OpenReason::LeaseRanOut),
         LeaseState::Revoked => return Lapse::Never,
     };
-    let due = view.lease.record_seen + wait;
+    let unrenewed_at = view.lease.record_seen + wait;
+    let due = match record.expiry_for(view.agent.node_id) {
+        Expiry::Plain => unrenewed_at,
+        Expiry::WithConsent => unrenewed_at.max(view.support.promised_until()),
+        Expiry::AfterLongestGrace => {
+            unrenewed_at + authority::timings_of(view, record).longest_grace
+        }
+    };
     if view.now < due {
         return Lapse::At(due);
     }

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Apply, ProposalKind, Rejection};
 use crate::cluster::earlier::Earlier;
+use crate::cluster::grace::GraceGuards;
 use crate::cluster::history::event::{EventDetail, ReleaseReason};
 use crate::cluster::record::is_zero;
 use crate::cluster::rules::apply::{Entry, held_record};
@@ -34,6 +35,9 @@ pub struct Renew {
     /// The guard enforces these terms already. New ones require the right `seen`, too (rule F5).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub support: Option<Terms>,
+    /// The leader's guard requires the answers of these already. A change requires the right `seen`, too (rule G3).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grace: Option<GraceGuards>,
     /// No lease depends on this time; see `ClusterState::last_renewal`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<WallTime>,
@@ -51,6 +55,7 @@ impl Apply for Renew {
             seen,
             acknowledged,
             support,
+            grace,
             at,
         } = self;
         let names_supporters = support.is_some()
@@ -67,9 +72,10 @@ impl Apply for Renew {
         }
 
         // A renewal can be applied late, after a newer one. It must then not replace the terms on which the holder's guard relies
-        // (rules S2 and F5).
+        // (rules S2, F5 and G3).
         let changes_terms = record.paused != paused || (guards_ttl && record.ttl_ms != ttl_ms);
-        if (changes_terms || names_supporters) && record.renewals != seen {
+        let changes_grace = record.grace != grace && safety_rules().grace_seen;
+        if (changes_terms || names_supporters || changes_grace) && record.renewals != seen {
             return Err(Rejection::Stale { epoch, renewals: record.renewals });
         }
         record.renewals += 1;
@@ -77,6 +83,7 @@ impl Apply for Renew {
         record.ttl_ms = ttl_ms;
         record.wal_lsn = record.wal_lsn.max(wal_lsn);
         record.paused = paused;
+        record.grace = grace;
         record.support = match support {
             Some(terms) if !paused => Some(Support { terms, ..Support::default() }),
             _ => None,

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterState;
+use crate::cluster::grace::GraceGuards;
 use crate::cluster::support::{Guards, Terms};
-use crate::ids::{Epoch, MemberName};
+use crate::ids::{BootInstant, Epoch, MemberName};
 
 /// What a guard tells its agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +28,27 @@ pub struct SupportReport {
     pub promise_ms: Option<u64>,
     /// On a supporter: its promise to the leader of this epoch has run out.
     pub silent_epoch: Option<Epoch>,
+    /// `None` if the guard is too old for grace.
+    pub grace: Option<GraceReport>,
+}
+
+/// What a guard tells its agent about grace.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct GraceReport {
+    /// On the leader: the guards that have answered within `ttl`.
+    pub answering: GraceGuards,
+    /// On the leader: the epoch, and until when grace permits writes in it.
+    pub deadline: Option<(Epoch, BootInstant)>,
+    /// On the other members: until when the guard refuses its consent to an election.
+    pub promised_until: BootInstant,
+}
+
+impl SupportReport {
+    /// See [`GraceReport::promised_until`].
+    pub fn promised_until(&self) -> BootInstant {
+        self.grace.as_ref().map(|grace| grace.promised_until).unwrap_or_default()
+    }
 }
 
 impl ClusterState {
@@ -55,6 +77,21 @@ impl ClusterState {
     /// switched off.
     pub fn needs_beats(&self) -> bool {
         self.wants_support() || self.support_terms().is_some()
+    }
+
+    /// The members that the guard of `me` asks for grace.
+    pub fn grace_receivers<'a>(
+        &'a self,
+        me: &'a MemberName,
+    ) -> impl Iterator<Item = &'a MemberName> {
+        let sends = self.knows_grace() && self.held().is_some_and(|record| record.holder == *me);
+        let witnesses = self.membership.voters.iter().filter(|name| self.is_witness(name));
+        self.members.keys().chain(witnesses).filter(move |name| sends && *name != me)
+    }
+
+    /// Whether all members wait for a leader that has grace.
+    pub fn knows_grace(&self) -> bool {
+        self.feature_level >= crate::level::V0_7_0
     }
 
     /// The members to which the guard of `me` sends beats.
