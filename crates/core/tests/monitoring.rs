@@ -145,15 +145,33 @@ fn commits_that_wait_are_an_outage_unless_the_standbys_only_change() {
 }
 
 #[test]
-fn a_leader_that_wakes_up_after_its_deadline_ends_no_outage_with_its_old_lease() {
+fn a_deadline_that_grace_has_postponed_is_no_outage() {
     let (mut it, mut watch) =
         (Situation { me: "n1".into(), ..Situation::healthy() }, OutageWatch::default());
     observe(&mut watch, &it, &LocalEvidence::default());
-    it.pass(30_000);
-    for (new_renewals, expected_ms) in [(0, None), (0, None), (1, None), (1, Some(30_000))] {
-        it.state.leader.as_mut().unwrap().renewals += new_renewals;
+    observe(&mut watch, &it, &LocalEvidence { deadline: Some(it.now), ..Default::default() });
+    assert!(watch.open().is_some());
+    it.pass(60);
+    assert_eq!(observe(&mut watch, &it, &LocalEvidence::default()), None);
+}
+
+#[test]
+fn a_leader_that_wakes_up_after_its_deadline_records_an_outage_only_if_it_had_no_grace() {
+    for (new_epochs, expected_ms) in [(0, None), (1, Some(30_000))] {
+        let (mut it, mut watch) =
+            (Situation { me: "n1".into(), ..Situation::healthy() }, OutageWatch::default());
+        observe(&mut watch, &it, &LocalEvidence::default());
+        it.pass(30_000);
+        for new_renewals in [0, 0, 1] {
+            it.state.leader.as_mut().unwrap().renewals += new_renewals;
+            assert_eq!(observe(&mut watch, &it, &LocalEvidence::default()), None);
+        }
+        let record = it.state.leader.as_mut().unwrap();
+        record.renewals += 1;
+        record.epoch.0 += new_epochs;
         let ended = observe(&mut watch, &it, &LocalEvidence::default());
         assert_eq!(ended.map(|outage| outage.duration_ms), expected_ms);
+        assert_eq!(watch.open(), None);
     }
 }
 

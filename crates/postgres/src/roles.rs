@@ -247,8 +247,10 @@ impl Roles {
         match asking.await {
             // The member's probe rounds the time in the same way. The servers of a cluster often start within one second.
             Ok(ms) if ms != started_at.0 => Err("another server answers there".to_owned()),
+            // libpq, which standbys and clients use, has curves that the agent lacks.
             Err(RequestError::Unknown(why))
-                if why.contains("certificate") || why.contains("alert") =>
+                if (why.contains("certificate") || why.contains("alert"))
+                    && !why.contains("HandshakeFailure") =>
             {
                 Err(why)
             }

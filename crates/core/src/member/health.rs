@@ -24,6 +24,8 @@ pub struct ClientCheck {
     pub pid: i32,
     pub started_at: BootInstant,
     pub result: CheckResult,
+    /// Open sessions have just completed a commit, whatever the result.
+    pub commits_complete: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,25 +55,29 @@ pub enum Excuse {
 pub enum Symptom {
     /// The server refuses new sessions in a way that ends with a restart, as during a shutdown.
     NeedsRestart,
+    /// The postmaster cannot start a process for a new session.
+    NoProcesses,
     /// New sessions fail in another way.
     NoSessions,
     /// New sessions do not open in time.
     NoAnswer,
     NoCommits,
-    /// A volume is full, read-only or stalled. Commits that do not need it may still complete.
+    /// A volume is read-only or stalled. Commits that do not need it may still complete.
     VolumeFails,
+    /// The same for a volume that is full.
+    VolumeFull,
 }
 
 impl Symptom {
     pub fn affects_logins(self) -> bool {
-        matches!(self, Self::NeedsRestart | Self::NoSessions | Self::NoAnswer)
+        matches!(self, Self::NeedsRestart | Self::NoProcesses | Self::NoSessions | Self::NoAnswer)
     }
 }
 
-/// An unbroken series of failed checks.
+/// A series of failed checks, without one that has passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failing {
-    /// When the first of them began.
+    /// When the first of them began, plus the time of the excused checks since.
     pub since: BootInstant,
     /// When the last of them began.
     pub repeated_at: BootInstant,
@@ -79,12 +85,16 @@ pub struct Failing {
     pub lasted: Duration,
     pub symptom: Symptom,
     pub cause: Diagnostic,
+    /// See [`ClientCheck::commits_complete`].
+    pub commits_complete: bool,
 }
 
 /// What the checks of one server have shown.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
     pub failing: Option<Failing>,
+    /// For how long the checks had failed before an excuse, which may be a consequence of the fault (rule W2).
+    paused_after: Duration,
     /// When the last check that passed began.
     pub passed_at: Option<BootInstant>,
     /// When the first check of the server in its present role began.
@@ -95,14 +105,21 @@ impl Health {
     fn note(&mut self, check: ClientCheck, now: BootInstant) {
         self.first_at.get_or_insert(check.started_at);
         let earlier = self.failing.take();
+        let paused_after = std::mem::take(&mut self.paused_after);
+        let ClientCheck { started_at, commits_complete, .. } = check;
         match check.result {
-            CheckResult::Passed => self.passed_at = Some(check.started_at),
-            CheckResult::Excused(_) => {}
+            CheckResult::Passed => self.passed_at = Some(started_at),
+            CheckResult::Excused(_) if commits_complete => {}
+            // The first check without an answer cannot show overload, so it does not count against a later excuse.
+            CheckResult::Excused(_) => {
+                let confirmed = earlier.map(|failing| failing.repeated_at.since(failing.since));
+                self.paused_after = confirmed.unwrap_or(paused_after);
+            }
             CheckResult::Failed(symptom, cause) => {
-                let since = earlier.map_or(check.started_at, |failing| failing.since);
-                let repeated_at = check.started_at;
-                let lasted = now.since(since);
-                self.failing = Some(Failing { since, repeated_at, lasted, symptom, cause });
+                let since = earlier.map_or(started_at - paused_after, |failing| failing.since);
+                let (repeated_at, lasted) = (started_at, now.since(since));
+                self.failing =
+                    Some(Failing { since, repeated_at, lasted, symptom, cause, commits_complete });
             }
         }
     }
@@ -158,6 +175,9 @@ impl Member {
                 first.take_if(|(earlier, _)| *earlier != epoch);
                 first.get_or_insert((epoch, check.started_at));
             }
+            if check.result == CheckResult::Passed {
+                self.faults.unproven_restart = None;
+            }
             self.postgres.health().note(check, self.now);
         }
     }
@@ -176,7 +196,7 @@ impl Member {
     }
 
     /// The failed checks, once they have lasted long enough to be reported.
-    fn cannot_serve(&self) -> Option<&Failing> {
+    pub(super) fn cannot_serve(&self) -> Option<&Failing> {
         let failing = self.postgres.checks().failing.as_ref();
         failing.filter(|failing| failing.lasted >= self.config.timings.checks_reported)
     }
@@ -184,7 +204,9 @@ impl Member {
     /// The failed checks that are reported as stopping clients. A failing volume is omitted: it is reported as a problem of
     /// its own, and need not stop all writes.
     pub fn stops_clients(&self) -> Option<&Failing> {
-        self.cannot_serve().filter(|failing| failing.symptom != Symptom::VolumeFails)
+        self.cannot_serve().filter(|failing| {
+            !matches!(failing.symptom, Symptom::VolumeFails | Symptom::VolumeFull)
+        })
     }
 
     /// Whether clients should no longer be sent to this server. A slow leader is better than none, so it keeps its clients
@@ -193,6 +215,8 @@ impl Member {
         let is_needed = self.postgres.may_write() && self.heard.standby_is_fit.is_none();
         self.cannot_serve().is_some_and(|failing| match failing.symptom {
             Symptom::NoAnswer => !is_needed,
+            // A new session gets the process of each one that ends.
+            Symptom::NoProcesses => !failing.commits_complete,
             other => other.affects_logins(),
         })
     }
@@ -236,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_unbroken_series_of_failures_counts() {
+    fn an_excuse_pauses_a_series_of_failures() {
         let failed = || CheckResult::Failed(Symptom::NoCommits, Diagnostic("no answer".into()));
         let at = |second| BootInstant(0) + Duration::from_secs(second);
         let mut health = Health::default();
@@ -244,10 +268,16 @@ mod tests {
             (0, 2, failed(), Some(2)),
             (3, 5, failed(), Some(5)),
             (6, 8, CheckResult::Excused(Excuse::Overload), None),
-            (9, 11, failed(), Some(2)),
+            (9, 11, failed(), Some(5)),
             (12, 12, CheckResult::Passed, None),
+            (13, 15, failed(), Some(2)),
+            (16, 18, CheckResult::Excused(Excuse::Overload), None),
+            (19, 21, failed(), Some(2)),
         ] {
-            health.note(ClientCheck { pid: 1, started_at: at(began), result }, at(ended));
+            health.note(
+                ClientCheck { pid: 1, started_at: at(began), result, commits_complete: false },
+                at(ended),
+            );
             let found = health.failing.as_ref().map(|failing| failing.lasted.as_secs());
             assert_eq!(found, lasted, "after {ended} s");
         }

@@ -167,8 +167,17 @@ impl OutageWatch {
         let OpenOutage { began, is_estimate, cause, from, .. } = open;
         let is_routine =
             matches!(cause, OutageCause::StandbysMissing(_)) && duration < MIN_COMMIT_WAIT;
+        // Only the leader's agent was late. Its guard has kept the lease, so PostgreSQL has continued.
+        let had_grace = cause == OutageCause::LeaderSilent && from.as_ref() == Some(&to);
         let duration_ms = millis(duration);
-        (!is_routine).then_some(RecordOutage { began, duration_ms, is_estimate, cause, from, to })
+        (!is_routine && !had_grace).then_some(RecordOutage {
+            began,
+            duration_ms,
+            is_estimate,
+            cause,
+            from,
+            to,
+        })
     }
 }
 
@@ -185,7 +194,9 @@ fn writable(view: &ClusterView<'_>, local: &LocalEvidence) -> Option<Writable> {
         }
         false => status.outage.is_some(),
     };
-    let works = !has_stopped && view.why_not_serving().is_none() && view.write_refusal().is_none();
+    let serves = view.why_not_serving().is_none() && view.write_refusal().is_none();
+    let works = !has_stopped && serves
+        || status.peer_facts.still_commits && age <= view.state.settings.timings().status_recent;
     works.then(|| Writable {
         at: view.now - age,
         term: Term { leader: record.holder.clone(), epoch: record.epoch },
@@ -247,6 +258,13 @@ fn own_beginning(view: &ClusterView<'_>, local: &LocalEvidence) -> (BootInstant,
             (_, Some(why)) => (now, OutageCause::Refused(why)),
             (_, None) if let Some(since) = local.failing_since => {
                 (since, OutageCause::ChecksFailed)
+            }
+            // The agent can learn late that the guard has got grace.
+            (_, None)
+                if let Some(deadline) = local.deadline
+                    && now >= deadline =>
+            {
+                (now, OutageCause::LeaderSilent)
             }
             (_, None) if own.running => (now, OutageCause::ServerStopped),
             (_, None) => (now, OutageCause::ServerEnded),

@@ -332,6 +332,17 @@ pub async fn accepts_connections(
     asked.unwrap_or(Err(SessionError::TimedOut(limit)))
 }
 
+/// What the postmaster says if it cannot start a process for a new connection. It sends this at once, as a message of the
+/// previous protocol, which the driver takes for a lost connection.
+pub async fn refusal_of_postmaster(socket_dir: &Path, port: u16) -> Option<String> {
+    let path = crate::sockets::file(socket_dir, port);
+    let mut stream = tokio::net::UnixStream::connect(path).await.ok()?;
+    let mut message = [0; 256];
+    let length = tokio::time::timeout(CLOSE_LIMIT, stream.read(&mut message)).await.ok()?.ok()?;
+    let text = String::from_utf8_lossy(message[..length].strip_prefix(b"E")?);
+    Some(text.trim_end_matches(['\0', '\n']).to_owned())
+}
+
 impl Session {
     /// A session on an existing connection, which a separate task runs from now on.
     pub(crate) fn over<S, T>(

@@ -27,6 +27,9 @@ const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
 /// An older login is no evidence if there is a reason to doubt it.
 const RECENT: Duration = Duration::from_secs(2);
 
+/// Each session whose commit hangs keeps a connection. The second one shows that not only the first one hangs.
+const HANGING_SESSIONS: usize = 2;
+
 /// What the checks of one server remember.
 struct Memory {
     order: CheckOrder,
@@ -44,6 +47,8 @@ struct Memory {
     load: Option<Load>,
     /// Since when logins of clients have been waiting for a lock.
     logins_wait_since: Option<BootInstant>,
+    /// The sessions whose commits have got no answer, since the last one that has completed.
+    hanging: Vec<Session>,
 }
 
 impl Memory {
@@ -58,6 +63,7 @@ impl Memory {
             committed_after: None,
             load: None,
             logins_wait_since: None,
+            hanging: Vec::new(),
         }
     }
 
@@ -81,6 +87,7 @@ impl Memory {
         self.last_commit = self.last_commit.max(clients.last_commit);
         if is_new {
             self.committed_after = self.checked_at;
+            self.hanging.clear();
         }
         is_new
     }
@@ -95,7 +102,7 @@ impl Memory {
 enum Failure {
     Login(SessionError),
     Commit(SessionError),
-    Volume(String),
+    Volume(Symptom, String),
 }
 
 impl Probes {
@@ -133,7 +140,15 @@ impl Probes {
                 if let CheckResult::Excused(Excuse::AgentAccess | Excuse::Connections) = result {
                     due = next_tick(REFUSAL_PAUSE);
                 }
-                report(HostEvent::Checked(ClientCheck { pid: order.pid, started_at, result }));
+                let commits_complete = memory
+                    .committed_after
+                    .is_some_and(|at| started_at.since(at) < self.context.timings().check_valid);
+                report(HostEvent::Checked(ClientCheck {
+                    pid: order.pid,
+                    started_at,
+                    result,
+                    commits_complete,
+                }));
             }
         }
     }
@@ -146,7 +161,11 @@ impl Probes {
             || memory.checked_at.is_none()
             // The probes log in regularly, unless they hang.
             || last_login.is_none_or(|(at, succeeded)| !succeeded || now.since(at) > LOGIN_INTERVAL + RECENT);
-        let volume = self.failed_volume().map(|problem| problem.texts().0);
+        let volume = self.failed_volume().map(|problem| {
+            let is_full =
+                matches!(problem, Problem::Volume { state: VolumeState::NearlyFull { .. }, .. });
+            (if is_full { Symptom::VolumeFull } else { Symptom::VolumeFails }, problem.texts().0)
+        });
         let is_due = memory.has_gone_quiet(self.flushed())
             || doubts_logins
             || memory.must_repeat
@@ -186,7 +205,7 @@ impl Probes {
         &self,
         memory: &mut Memory,
         doubts_logins: bool,
-        volume: Option<String>,
+        volume: Option<(Symptom, String)>,
     ) -> Result<(), Failure> {
         let now = boot_now();
         let limit = self.context.timings().check_step;
@@ -196,6 +215,7 @@ impl Probes {
         {
             clients = kept.client_progress().await.ok();
         }
+        let has_new_commit = clients.is_some_and(|clients| memory.has_new_commit(&clients));
         let has_new_client =
             clients.and_then(|seen| seen.logged_in).is_some_and(|age| age < RECENT);
         let needs_session = memory.order.is_primary && clients.is_none();
@@ -212,8 +232,8 @@ impl Probes {
             }
         }
         memory.must_repeat = false;
-        if let Some(problem) = volume {
-            return Err(Failure::Volume(problem));
+        if let Some((symptom, problem)) = volume {
+            return Err(Failure::Volume(symptom, problem));
         }
         if !memory.order.is_primary {
             return Ok(());
@@ -224,28 +244,36 @@ impl Probes {
         let clients = clients.unwrap_or_default();
         // The next check shows whether the statement has ended.
         memory.must_repeat = clients.is_active;
-        if memory.has_new_commit(&clients) {
+        if has_new_commit || memory.has_new_commit(&clients) {
             return login;
         }
         if clients.waited.is_some_and(|waited| memory.may_be_stuck(waited, now)) {
-            self.commit(session, memory.order.pid).await?;
+            self.commit(session, memory).await?;
+            memory.hanging.clear();
             memory.committed_after = Some(now);
         }
         login
     }
 
     /// The session of the probes is not used, because it would be lost if the commit hangs.
-    async fn commit(&self, session: Option<Session>, postmaster: i32) -> Result<(), Failure> {
+    async fn commit(&self, session: Option<Session>, memory: &mut Memory) -> Result<(), Failure> {
         let limit = self.context.timings().check_step;
+        memory.hanging.retain(|session| !session.is_closed());
         let session = match session {
+            _ if memory.hanging.len() >= HANGING_SESSIONS => memory.hanging.remove(0),
             Some(session) => session,
-            None => self.sessions.for_checks(limit).await.map_err(Failure::Login)?,
+            // Clients whose commits hang soon use up all connections, which must not excuse the hang.
+            None => match self.sessions.for_checks(limit).await {
+                Ok(session) => session,
+                Err(why) => memory.hanging.pop().ok_or(Failure::Login(why))?,
+            },
         };
-        let logs = excuses::log_is_full(postmaster);
-        let committed = session.with_timeout(limit).commit_for_check(logs).await;
+        let logs = excuses::log_is_full(memory.order.pid);
+        let committed = session.clone().with_timeout(limit).commit_for_check(logs).await;
         // Only this session may hang, so the next check uses another one.
         if matches!(committed, Err(SessionError::TimedOut(_))) {
             self.sessions.close_check_session();
+            memory.hanging.push(session);
         }
         committed.map_err(Failure::Commit)
     }
@@ -276,24 +304,34 @@ impl Probes {
         &self,
         memory: &mut Memory,
         failure: Failure,
-        volume: Option<String>,
+        volume: Option<(Symptom, String)>,
         before: Option<Load>,
     ) -> CheckResult {
         let failed = |symptom, cause: String| CheckResult::Failed(symptom, Diagnostic(cause));
         let (symptom, error) = match failure {
-            Failure::Volume(problem) => return failed(Symptom::VolumeFails, problem),
+            Failure::Volume(symptom, problem) => return failed(symptom, problem),
             Failure::Login(error) => (Symptom::NoSessions, error),
             Failure::Commit(error) => (Symptom::NoCommits, error),
         };
         if let Some(excuse) = excuses::of_error(&error, symptom.affects_logins()) {
             return CheckResult::Excused(excuse);
         }
-        if let Some(problem) = volume {
-            return failed(symptom, problem);
+        match volume {
+            // A login needs no room, but a commit can.
+            Some((Symptom::VolumeFull, problem))
+                if symptom == Symptom::NoCommits && !excuses::is_timeout(&error) =>
+            {
+                return failed(Symptom::VolumeFull, problem);
+            }
+            Some((_, problem)) => return failed(symptom, problem),
+            None => {}
         }
         if !excuses::is_timeout(&error) {
             if !symptom.affects_logins() || !excuses::ends_with_restart(&error) {
                 return failed(symptom, error.to_string());
+            }
+            if let Some(refusal) = self.sessions.refusal_of_postmaster().await {
+                return failed(Symptom::NoProcesses, refusal);
             }
             return match self.check_socket() {
                 NoStatus::SocketMissing => CheckResult::Excused(Excuse::AgentAccess),
@@ -315,8 +353,9 @@ impl Probes {
     async fn excuse_for_delay(&self, memory: &mut Memory, before: Option<Load>) -> Option<Excuse> {
         let pid = memory.order.pid;
         // Reading a title can wait for the process.
+        let wal_dir = self.context.data_dir().join("pg_wal");
         let reading = howdah_os::spawn_blocking(move || {
-            (Load::read(pid), excuses::login_waits_for_lock(pid))
+            (Load::read(pid, &wal_dir), excuses::login_waits_for_lock(pid))
         });
         let limit = self.context.timings().check_step;
         let (load, mut is_locked) = tokio::time::timeout(limit, reading).await.ok()?.ok()?;

@@ -3,10 +3,13 @@
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::Path;
 
 use howdah_core::member::health::Excuse;
 use howdah_guard::{children_of, process_title};
+use howdah_os::disk::DiskCounters;
+use howdah_os::process::Stat;
 use howdah_pgdata::server::process::{Sample, State};
 use howdah_pgdata::session::SessionError;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -101,23 +104,29 @@ pub(super) fn login_waits_for_lock(postmaster: i32) -> bool {
 pub(super) struct Load {
     at: Instant,
     samples: BTreeMap<i32, Sample>,
+    wal_disk: Option<DiskCounters>,
 }
 
 impl Load {
-    pub fn read(postmaster: i32) -> Self {
+    pub fn read(postmaster: i32, wal_dir: &Path) -> Self {
         let pids = children_of(postmaster).into_iter().chain([postmaster]);
         let samples = pids.filter_map(|pid| Some((pid, Sample::read(pid)?))).collect();
-        Self { at: Instant::now(), samples }
+        let wal_disk = wal_dir.metadata().ok().and_then(|found| DiskCounters::of(found.dev()));
+        Self { at: Instant::now(), samples, wal_disk }
     }
 
     /// Whether a process has lacked a CPU since `before`, or has waited for one request after the other. If the server
     /// hangs, its processes sleep, or remain in the same wait.
     pub fn is_overload(&self, before: &Self) -> bool {
         let elapsed = self.at.duration_since(before.at);
+        // Behind the journal of a file system, one wait can last until the disk has completed thousands of requests.
+        let disks = self.wal_disk.zip(before.wal_disk);
+        let is_disk_busy = disks.is_some_and(|(now, then)| now.is_busy_writing(then, elapsed));
         self.samples.iter().any(|(pid, now)| {
             before.samples.get(pid).is_some_and(|then| {
                 now.lacks_cpu(then, elapsed)
                     || then.state == State::Blocked && now.completes_requests(then)
+                    || is_disk_busy && Stat::of(*pid).is_some_and(|stat| stat.state == 'D')
             })
         })
     }
@@ -160,6 +169,7 @@ mod tests {
         let load = |seconds, state, waits, ticks| Load {
             at: began + Duration::from_secs(seconds),
             samples: [(1, Sample { state, waits, ticks, ..Sample::default() })].into(),
+            wal_disk: None,
         };
         for (what, then, now, expected) in [
             ("waits for a CPU", Runs, load(3, Runs, 9, 20), true),

@@ -17,6 +17,7 @@ use howdah_core::cluster::sync::Standby;
 use howdah_core::member::health::CheckOrder;
 use howdah_core::member::host::ServerStatus;
 use howdah_core::member::view::Replay;
+use howdah_core::status::problem::VolumeState;
 use howdah_core::status::{Detector, WalClock};
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem, Timeline};
@@ -351,6 +352,7 @@ impl Probes {
                 BTreeMap::new()
             },
             stalled: self.context.problems.has(Detector::Stalled),
+            lacks_room: self.lacks_room(),
             lacks_tablespace: self.context.problems.has(Detector::MissingTablespace),
             has_unloaded_slot: probe.in_recovery && !self.slots.unloaded_slots(probe).is_empty(),
             lacks_slot: self.slots.lacks_logical_slot(probe),
@@ -365,6 +367,15 @@ impl Probes {
             standbys: streaming(probe, |sender| sender.flush),
             commit_quorum: parse_sync_names(&probe.synchronous_standby_names),
         }
+    }
+
+    fn lacks_room(&self) -> bool {
+        let volumes = [Detector::DataVolume, Detector::WalVolume];
+        let mut problems =
+            volumes.into_iter().filter_map(|volume| self.context.problems.get(volume));
+        problems.any(|problem| {
+            matches!(problem, Problem::Volume { state: VolumeState::NearlyFull { .. }, .. })
+        })
     }
 
     pub fn with_wal_clock<T>(&self, read: impl FnOnce(&WalClock) -> T) -> T {

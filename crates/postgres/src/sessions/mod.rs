@@ -274,6 +274,12 @@ impl Sessions {
         }
     }
 
+    /// See [`session::refusal_of_postmaster`].
+    pub(crate) async fn refusal_of_postmaster(&self) -> Option<String> {
+        let config = &self.context.config;
+        session::refusal_of_postmaster(&config.socket_dir(), config.postgresql.port).await
+    }
+
     /// Checks that the postmaster accepts a connection and starts a process for it.
     pub(crate) async fn accepts(&self, limit: Duration) -> Result<(), SessionError> {
         let port = self.context.config.postgresql.port;
