@@ -31,6 +31,10 @@ impl Outage {
             _ if from == to => "outage".to_owned(),
             OutageCause::Switchover => format!("switchover from {from} to {to}"),
             _ if self.was_planned() => format!("change of leader from {from} to {to}"),
+            // This cause leads to no failover.
+            OutageCause::Refused(WriteRefusal::Wraparound | WriteRefusal::ReadOnlyDefault) => {
+                format!("change of leader from {from} to {to}")
+            }
             _ => format!("failover from {from} to {to}"),
         }
     }

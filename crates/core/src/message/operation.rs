@@ -127,6 +127,9 @@ impl Display for Success {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Self::LeaderChanged { leader, .. } => write!(f, "{leader} leads, and accepts writes"),
+            Self::LeaderRefusesWrites { leader, why } => {
+                write!(f, "{leader} leads, but refuses writes: {why}")
+            }
             Self::Rebuilt { member } => write!(f, "{member} streams with a new copy of the data"),
             Self::RebuildStarted { member } => write!(f, "{member} has started to copy the data"),
             Self::Restarted { member } => write!(f, "{member} was restarted"),
@@ -452,6 +455,7 @@ impl Display for Precondition {
                 Requirement::TagAllowsFailover => "the candidate has no tag nofailover",
                 Requirement::IsNotFenced => "the candidate is not fenced",
                 Requirement::IsReachable => "the candidate is reachable",
+                Requirement::HasData => "the candidate has data",
                 Requirement::IsReady | Requirement::PassesOwnChecks => {
                     "the candidate's PostgreSQL is ready"
                 }

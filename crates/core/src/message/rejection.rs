@@ -182,6 +182,12 @@ fn election(rejection: &Rejection, f: &mut Formatter<'_>) -> Result {
             write!(f, "so acknowledged commits could be lost; ")?;
             let mut wanted = missing.clone();
             wanted.extend(complete.iter().filter(|name| !missing.contains(name)).cloned());
+            if wanted.is_empty() {
+                return write!(
+                    f,
+                    "the data of the others was replaced, or has lost its id; {ACCEPT_LOSS}"
+                );
+            }
             write!(f, "start {}, or {ACCEPT_LOSS}", super::joined(&wanted, "or"))
         }
         Rejection::LeaderMissing(leaders) => write!(

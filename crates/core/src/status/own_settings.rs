@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterView, Problem};
 use crate::cluster::Unfit;
+use crate::cluster::history::journal::WriteRefusal;
 use crate::cluster::settings::STANDBY_LIMITS;
 use crate::ids::MemberName;
 
@@ -137,6 +138,9 @@ impl ClusterView<'_> {
         // A parameter that waits for a restart, or that a server refuses, is a problem of its own.
         let mut refused = self.state.leader_fault_names(Unfit::RefusedSetting);
         refused.extend(self.state.unfit_names(standby, Unfit::RefusedSetting));
+        if self.write_refusal() == Some(WriteRefusal::ReadOnlyDefault) {
+            refused.push("default_transaction_read_only");
+        }
         let is_pending = |name: &str| {
             let mut pending = old.pending_restart.keys().chain(new.pending_restart.keys());
             pending.any(|other| other.eq_ignore_ascii_case(name))

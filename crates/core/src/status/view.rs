@@ -231,7 +231,13 @@ impl<'a> ClusterView<'a> {
             let epoch = record.epoch;
             return Some(match candidate.filter(|candidate| **candidate != leader).cloned() {
                 Some(candidate) => Err(OperationError::OtherWinner { leader, candidate }),
-                None => Ok(Success::LeaderChanged { leader, epoch }),
+                None => match self
+                    .write_refusal()
+                    .filter(|_| state.feature_level >= crate::level::V0_7_0)
+                {
+                    Some(why) => Ok(Success::LeaderRefusesWrites { leader, why }),
+                    None => Ok(Success::LeaderChanged { leader, epoch }),
+                },
             });
         }
         let is_pending =

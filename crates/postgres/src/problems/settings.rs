@@ -68,8 +68,7 @@ async fn check_all(postgres: &LocalPostgres, session: &Session, is_primary: bool
     let checks = &postgres.checks;
     let note =
         |subject, result: Result<(), RequestError>| checks.outcomes.note(subject, result).is_some();
-    let read_only =
-        if is_primary { writes::read_only_default(postgres, session).await } else { Ok(None) };
+    let read_only = writes::read_only_default(postgres, session, is_primary).await;
     let read_only_databases = writes::read_only_databases(session).await;
     let results = [
         report(postgres, (Detector::ReadOnlyDefault, "default_transaction_read_only"), read_only),

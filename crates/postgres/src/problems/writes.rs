@@ -66,12 +66,15 @@ pub(super) async fn wraparound(session: &Session) -> Result<Option<Problem>, Req
     Ok(Some(Problem::Wraparound { database: name(&oldest, 0)?, is_multixact, ids_left, held_by }))
 }
 
+const READ_ONLY: &str = "default_transaction_read_only";
+
 /// The agent's own sessions override the parameter, so its value for others follows from its sources. `ALTER ROLE ALL`
 /// takes precedence over the files, and an exception for one role or database means that some clients can write. A file
 /// that has changed since the last reload proves nothing.
 pub(super) async fn read_only_default(
     postgres: &LocalPostgres,
     session: &Session,
+    is_primary: bool,
 ) -> Result<Option<Problem>, RequestError> {
     let sql = "SELECT 'ALTER ROLE ALL RESET default_transaction_read_only', split_part(c, '=', 2)::bool, true \
                FROM pg_db_role_setting CROSS JOIN unnest(setconfig) c \
@@ -84,7 +87,25 @@ pub(super) async fn read_only_default(
     if !row.flag(2, "a setting")? {
         return Ok(postgres.context.problems.get(Detector::ReadOnlyDefault));
     }
-    Ok(row.flag(1, "a setting")?.then_some(Problem::ReadOnlyDefault(name(&row, 0)?)))
+    let place = name(&row, 0)?;
+    let file = place.rsplit_once(", line ").map(|(file, _)| file);
+    let is_cluster_wide = file.is_some_and(|file| file.ends_with("/howdah.conf"))
+        && !postgres.context.member_parameters().contains_key(READ_ONLY);
+    // A standby reports what it would inherit, so that it does not count as writable after its promotion.
+    if !row.flag(1, "a setting")? || !(is_primary || is_cluster_wide || file.is_none()) {
+        return Ok(None);
+    }
+    let remedy = match file {
+        _ if is_cluster_wide => format!("howdah edit-config -p {READ_ONLY}=null"),
+        Some(file) if file.ends_with("/howdah.conf") => {
+            "postgresql.parameters in the leader's configuration file".to_owned()
+        }
+        Some(file) if file.ends_with("/postgresql.auto.conf") => {
+            format!("ALTER SYSTEM RESET {READ_ONLY}; SELECT pg_reload_conf()")
+        }
+        _ => place,
+    };
+    Ok(Some(Problem::ReadOnlyDefault(remedy)))
 }
 
 /// The first databases that refuse writes because of `ALTER DATABASE`.

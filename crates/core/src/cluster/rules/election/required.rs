@@ -156,12 +156,15 @@ impl Tally<'_> {
         let voted: Vec<Standby> =
             self.verdicts.iter().map(|verdict| self.standby(verdict)).collect();
         let voters = &sync.elections.voters;
-        let missing = voters.iter().filter(|voter| !voted.contains(voter));
+        // A member that has voted with other data is running already.
+        let absent = |standby: &Standby| {
+            voted.iter().all(|voter| voter.member != standby.member).then(|| standby.member.clone())
+        };
         Rejection::VotesMissing {
             have: voted.iter().filter(|standby| voters.contains(standby)).count(),
             need: sync.elections.votes,
-            missing: missing.map(|voter| voter.member.clone()).collect(),
-            complete: sync.complete.iter().map(|standby| standby.member.clone()).collect(),
+            missing: voters.iter().filter_map(absent).collect(),
+            complete: sync.complete.iter().filter_map(absent).collect(),
         }
     }
 

@@ -5,7 +5,7 @@ mod error;
 use serde::{Deserialize, Serialize};
 
 use super::activity::sequence::SequenceKind;
-use super::history::journal::DrillKind;
+use super::history::journal::{DrillKind, WriteRefusal};
 use crate::cluster::Rejection;
 use crate::cluster::backup::StoreTask;
 use crate::cluster::history::Format1Text;
@@ -228,6 +228,11 @@ pub enum Success {
     HandedToLeader,
     SiteLeadsAlready(String),
     StandbyLeaderChanged(MemberName),
+    /// The leader has changed, but the new one refuses writes, too.
+    LeaderRefusesWrites {
+        leader: MemberName,
+        why: WriteRefusal,
+    },
     Promoted {
         leader: MemberName,
         timeline: crate::ids::Timeline,
