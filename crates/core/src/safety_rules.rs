@@ -2,7 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S13, W1 to W5, P1, P2, R1 to R3, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
+//! names, both when it decides and when it applies the log. S2 to S13, G1 to G3, W1 to W5, B1 to B3, P1, P2, R1 to R3, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
 //! and F1 to F6 in docs/early-elections.md.
 
 /// Declares each rule once.
@@ -149,6 +149,22 @@ rules! {
     drop_last,
     /// A renewal names new supporters only if it has seen the previous renewal (F5).
     supporters_seen,
+    /// Grace counts from the moment when its beat was sent (G1).
+    grace_from_send,
+    /// A member opens an election only with the consent of its guard (G2).
+    grace_consent,
+    /// A member whose guard is not named waits for the longest grace (G2).
+    unnamed_wait,
+    /// The leader's guard requires an answer before a renewal names the guard that gives it (G3).
+    grace_offer_first,
+    /// A renewal changes the guards only if it has seen the previous renewal (G3).
+    grace_seen,
+    /// After a failover that has not helped, the leader stays if it can (B1).
+    failover_budget,
+    /// No member gives up its data while the leader has just failed (B2).
+    repair_waits,
+    /// A rewind that keeps failing is followed by a copy (B3).
+    repair_escalates,
     /// A member builds the data of a new major version only if it has stopped at the leader's shutdown checkpoint (U1).
     upgrade_checkpoint,
     /// The leader does not start the old version again while the upgrade can still be completed (U2).

@@ -63,6 +63,11 @@ pub fn holder_share(ttl: Duration, rate_error_percent: u32) -> Duration {
     ttl * (100 - rate_error_percent) / (100 + rate_error_percent)
 }
 
+/// The time between two beats of grace, while the renewals arrive in time, or while one is overdue.
+pub fn grace_beat_interval(ttl: Duration, is_overdue: bool) -> Duration {
+    if is_overdue { ttl / 20 } else { ttl / 5 }
+}
+
 /// The time that the guard needs to kill PostgreSQL, and the inaccuracy of timers.
 fn kill_and_jitter(profile: Profile) -> Duration {
     Duration::from_millis(match profile {
@@ -90,6 +95,8 @@ pub struct Timings {
     pub first_renewal: Duration,
     /// The same after a switchover, if the new leader has reported its status since then.
     pub first_renewal_after_switchover: Duration,
+    /// Grace lets a lease outlast its `ttl` by at most this time.
+    pub longest_grace: Duration,
 
     // Support
     /// The default of the setting, with synchronous replication.
@@ -188,6 +195,10 @@ pub struct Timings {
     pub checks_failed: Duration,
     /// A failover or a restart has not helped if the checks fail again within this time.
     pub remedy_helped: Duration,
+    /// The leader hands over voluntarily again only after this time without a fault.
+    pub failover_helped: Duration,
+    /// A leader that has crashed waits for this time before its rewind, because the cause may crash its successor, too.
+    pub successor_on_trial: Duration,
     /// A leader that hands over for this reason kills PostgreSQL this long after its last renewal.
     pub last_shutdown: Duration,
 
@@ -298,6 +309,7 @@ impl Timings {
             renew_every: ttl / 5,
             first_renewal: ttl / 2,
             first_renewal_after_switchover: ttl,
+            longest_grace: ttl * 11,
             failover_after: (ttl / 7).max(FAILOVER_AFTER_MIN),
             failover_after_max: ttl / 2,
             supporter_silence: ttl,
@@ -340,6 +352,8 @@ impl Timings {
             checks_reported: (ttl * 3 / 5).max(ms(3000)),
             checks_failed: (ttl * 3 / 2).max(ms(7500)),
             remedy_helped: (ttl * 6).max(ms(30_000)),
+            failover_helped: ttl * 120,
+            successor_on_trial: ttl * 3,
             last_shutdown: ttl * 2 / 5,
             probe_every: ttl / 10,
             probe_timeout: (ttl / 2).max(ms(1000)),

@@ -17,6 +17,9 @@ pub enum RequestError {
     /// The leader has no free connection for the rewind role.
     #[error("{0}")]
     SourceIsFull(String),
+    /// The leader cannot be the source of a rewind now, for another reason.
+    #[error("{0}")]
+    SourceFailed(String),
     /// There was no answer in time. The request may have taken effect, or may do so later.
     #[error("{0}")]
     Unknown(String),
@@ -32,7 +35,9 @@ impl RequestError {
             SessionError::TooManyClients(_) => {
                 Self::SourceIsFull(format!("on the leader, {error}"))
             }
-            other => other.into(),
+            // The agents lack some ciphers that libpq has, so a copy may work.
+            SessionError::Lost(why) if why.contains("HandshakeFailure") => Self::Failed(why),
+            other => Self::SourceFailed(other.to_string()),
         }
     }
 

@@ -58,6 +58,10 @@ pub enum Action {
     Promise {
         epoch: Epoch,
     },
+    /// The same, and then find the end of the last whole record on disk.
+    FindLastRecord {
+        epoch: Epoch,
+    },
     Promote {
         epoch: Epoch,
         timeline: Timeline,
@@ -174,6 +178,9 @@ impl std::fmt::Display for Action {
             Action::StartInPlace { epoch } => write!(f, "start in place epoch={epoch}"),
             Action::Initdb { attempt, .. } => write!(f, "initdb attempt={attempt}"),
             Action::Promise { epoch } => write!(f, "promise epoch={epoch}"),
+            Action::FindLastRecord { epoch } => {
+                write!(f, "promise and find the last record epoch={epoch}")
+            }
             Action::Promote { epoch, timeline } => {
                 write!(f, "promote epoch={epoch} timeline={timeline}")
             }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::grace::{GraceTerms, GraceTimes};
 use super::host::{Arming, Effect, End, HostRequest};
 use super::identity::IdentityChange;
 use super::source::Circumstances;
@@ -10,12 +11,13 @@ use super::{Member, replaces_data};
 use crate::cluster::ClusterState;
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, ProposalKind, Renew};
+use crate::cluster::grace::Expiry;
 use crate::cluster::support::Terms;
 use crate::ids::{DataId, Epoch, Nonce};
 use crate::member::action::Action;
 use crate::member::view::DataView;
 use crate::safety_rules::safety_rules;
-use crate::timings::holder_limit;
+use crate::timings::{Timings, holder_limit};
 
 impl Member {
     pub(super) fn act(&mut self, state: &ClusterState, action: &Action) {
@@ -146,6 +148,13 @@ impl Member {
             .clone()
             .filter(|terms| state.support_terms() != Some(terms) && safety_rules().enforce_first);
         self.offered = new_terms.as_ref().map(|_| (epoch, seen)).or(self.offered);
+        // The renewal that begins maintenance mode can be as slow as the others.
+        let grace = state.held().filter(|record| !record.paused).and_then(|_| self.wanted_grace());
+        let grace_terms = state.held().and_then(|record| {
+            let ttl = Duration::from_millis(record.ttl_ms.min(wanted_ms));
+            let times = GraceTimes::of(&Timings::new(state.settings.profile, ttl));
+            GraceTerms::before_renewal(record, grace.as_ref(), times)
+        });
         let command = Command::from(Renew {
             epoch,
             incarnation: self.lease.incarnation,
@@ -156,9 +165,12 @@ impl Member {
             seen,
             acknowledged: self.evidence.acknowledged_in(epoch),
             support,
+            grace,
             at: None,
         });
-        let mut steps = Vec::from_iter(
+        let mut steps =
+            Vec::from_iter(grace_terms.map(|terms| TaskStep::Ask(HostRequest::Grace(terms))));
+        steps.extend(
             new_terms.map(|terms| TaskStep::Ask(HostRequest::Enforce { epoch, seen, terms })),
         );
         // When the renewal that ends maintenance mode is applied, other members rely on the guard's deadline.
@@ -189,8 +201,20 @@ impl Member {
         if kind == ProposalKind::Sync {
             self.postgres.sync_settled = None;
         }
+        let consent = self.consent_for(&command).map(TaskStep::Ask);
         let propose = TaskStep::Ask(self.proposal(command));
-        self.begin_proposal(kind, [propose]);
+        self.begin(Purpose::Proposal(kind), Vec::from_iter(consent.into_iter().chain([propose])));
+    }
+
+    /// The request to the guard that must succeed before this command is proposed (rule G2).
+    fn consent_for(&self, command: &Command) -> Option<HostRequest> {
+        if !matches!(command, Command::OpenElection(_)) {
+            return None;
+        }
+        let record = self.state.held()?;
+        (record.expiry_for(self.config.node_id) == Expiry::WithConsent
+            && safety_rules().grace_consent)
+            .then_some(HostRequest::EndGrace { epoch: record.epoch, renewals: record.renewals })
     }
 
     pub(super) fn proposal(&self, command: Command) -> HostRequest {

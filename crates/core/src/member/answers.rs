@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use super::host::{Answer, Effect, HostRequest, PeerReport, Start, TaskId};
+use super::decide::is_fragile;
+use super::host::{Answer, Effect, HostRequest, PeerReport, RepairFailure, Start, TaskId};
 use super::identity::IdentityChange;
 use super::task::{Purpose, TaskStep};
 use super::{Member, replaces_data};
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{CastBallot, Command, RecordTimeline, TransferLease};
-use crate::ids::{ClusterId, DataId, Epoch, WallTime};
+use crate::ids::{ClusterId, DataId, Epoch, MemberName, WallTime};
 use crate::member::view::DataView;
 use crate::safety_rules::safety_rules;
 use crate::text::Diagnostic;
@@ -124,6 +125,7 @@ impl Member {
             TaskStep::Ask(request) => AfterStep::Ask(request),
             TaskStep::Record(change) => self.record(change),
             TaskStep::CheckOrigin { source, fork } => self.check_origin(source, fork),
+            TaskStep::CheckSource(source) => self.check_source(&source),
             TaskStep::UseCopy { data_id, keep_old } => self.use_copy(id, data_id, keep_old, &found),
             TaskStep::CastBallot { epoch, ineligible, non_electable } => {
                 let ballot = self.ballot(found, ineligible, non_electable);
@@ -174,6 +176,16 @@ impl Member {
                     at,
                 }))
             }
+        }
+    }
+
+    /// The preparation of a rewind can take minutes, in which its source may have failed (rule B2).
+    fn check_source(&self, source: &MemberName) -> AfterStep {
+        match self.peers.get(source).is_some_and(|report| is_fragile(&report.status)) {
+            true => AfterStep::Fail(Diagnostic(format!(
+                "{source} has just failed, and could interrupt the rewind"
+            ))),
+            false => AfterStep::Done,
         }
     }
 
@@ -240,7 +252,7 @@ impl Member {
         match (request, answer) {
             (HostRequest::Save(_), _) => {
                 self.identity.save_ended(true);
-                self.evidence.cannot_save = false;
+                self.evidence.save_failure = None;
             }
             // The first deadline after maintenance mode is set before its renewal is applied, so it gives no right to write.
             (HostRequest::Arm(arming), _) if !arming.first => self.lease.armed(&arming),
@@ -250,6 +262,7 @@ impl Member {
             }
             (HostRequest::FindServer, Answer::Server(None)) => self.no_server(id),
             (HostRequest::FindEnd, answer @ Answer::End { position, .. }) => {
+                self.postgres.found_last_record(position);
                 self.push_front(id, TaskStep::Record(IdentityChange::Floor(position)));
                 self.remember(id, answer);
             }
@@ -296,7 +309,7 @@ impl Member {
             ) => {
                 self.postgres.quorum_proven(commits, since, *status, now);
             }
-            (_, Answer::SourceIsFull(why)) => return self.source_is_full(why),
+            (_, Answer::RepairFailed(cause, why)) => return self.repair_failed(cause, why),
             (_, Answer::CopyBroke(why)) => return self.copy_broke(why),
             (_, answer) => self.remember(id, answer),
         }
@@ -309,8 +322,17 @@ impl Member {
         }
     }
 
-    fn source_is_full(&mut self, why: Diagnostic) -> Result<(), Diagnostic> {
-        self.postgres.copies.leader_is_full = true;
+    fn repair_failed(&mut self, cause: RepairFailure, why: Diagnostic) -> Result<(), Diagnostic> {
+        let copies = &mut self.postgres.copies;
+        match cause {
+            RepairFailure::SourceIsFull => {
+                (copies.leader_is_full, copies.source_has_failed) = (true, true)
+            }
+            RepairFailure::Source => copies.source_has_failed = true,
+            RepairFailure::NeedsLostWal => {
+                self.postgres.cannot_rewind |= safety_rules().repair_escalates
+            }
+        }
         Err(why)
     }
 
@@ -374,7 +396,7 @@ impl Member {
     ) -> Result<(), Diagnostic> {
         match request {
             HostRequest::Save(_) => {
-                self.evidence.cannot_save = true;
+                self.evidence.save_failure = Some(why.clone());
                 if let Some(change) = self.identity.save_ended(false) {
                     self.not_recorded(change, &why);
                 }
@@ -502,6 +524,10 @@ impl Member {
         // Each copy counts as useless until the server gets WAL or becomes the primary, which clears the list.
         if job == Job::Clone && result.is_ok() {
             self.postgres.copies.useless.push(self.now);
+        }
+        let source_has_failed = std::mem::take(&mut self.postgres.copies.source_has_failed);
+        if job == Job::Rewind && result.is_err() && !source_has_failed {
+            self.postgres.copies.failed_rewinds += 1;
         }
         match &result {
             Ok(()) => self.postgres.job_succeeded(job),

@@ -10,7 +10,7 @@ pub(super) struct OwnEvidence {
     /// See `Ballot::restarted`.
     pub has_caught_up: bool,
     /// The last attempt to save the identity has failed, so the member cannot make a promise.
-    pub cannot_save: bool,
+    pub save_failure: Option<crate::text::Diagnostic>,
     /// The epoch of the two positions.
     epoch: Epoch,
     /// The end of a record that the commit quorum has not flushed yet.
@@ -95,7 +95,7 @@ impl Member {
         let has_given_up =
             local.gives_up.as_ref().is_some_and(|(epoch, _)| *epoch == self.state.epoch());
         let cannot_vote = self.stopping != Stopping::No
-            || self.evidence.cannot_save
+            || self.evidence.save_failure.is_some()
             || local.guard_hangs
             || local
                 .failed

@@ -190,6 +190,8 @@ pub struct ServerStatus {
     pub has_remote_apply: bool,
     /// A volume of the data does not complete writes.
     pub stalled: bool,
+    /// A volume of the data is nearly full.
+    pub lacks_room: bool,
     /// The files of a tablespace have disappeared since the server was started.
     pub lacks_tablespace: bool,
     /// See `RunningPg::has_unloaded_slot`.
@@ -212,6 +214,13 @@ pub enum HostRequest {
         epoch: Epoch,
         seen: u64,
         terms: Terms,
+    },
+    /// Tell the guard the terms of grace. A renewal is proposed next.
+    Grace(super::grace::GraceTerms),
+    /// Ask the guard to give no more grace for this renewal. It refuses until its last promise has run out.
+    EndGrace {
+        epoch: Epoch,
+        renewals: u64,
     },
     /// Remove the guard's deadline of this renewal: in maintenance mode, or after the lease was lost.
     Disarm {
@@ -394,8 +403,8 @@ pub enum Answer {
     MissingWal(Option<Lsn>),
     /// `None` if the WAL to be compared no longer exists on one of the two members.
     SameWal(Option<bool>),
-    /// A comparison or a rewind has failed, because its source has no free connection.
-    SourceIsFull(Diagnostic),
+    /// A comparison or a rewind has failed for a known cause, before it has changed the data.
+    RepairFailed(RepairFailure, Diagnostic),
     Copied {
         /// All WAL that only this member has was saved.
         wal_saved: bool,
@@ -426,4 +435,14 @@ pub enum Answer {
     Bundle(Box<crate::cluster::upgrade::Bundle>),
     /// The start of the last checkpoint; `None` unless the server was shut down cleanly.
     Checkpoint(Option<Position>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairFailure {
+    /// The source has no free connection.
+    SourceIsFull,
+    /// The source cannot be used now, for another reason.
+    Source,
+    /// The server cannot start without WAL that is not part of the cluster's history, so no rewind will ever succeed.
+    NeedsLostWal,
 }

@@ -11,7 +11,9 @@ mod ballot;
 pub mod cascade;
 pub mod decide;
 mod evidence;
+mod faults;
 pub mod fetch;
+pub mod grace;
 pub mod health;
 pub mod host;
 mod identity;
@@ -107,6 +109,9 @@ pub struct Member {
     /// The last step in which no check was ordered. A check that began earlier proves nothing.
     unchecked_until: BootInstant,
     heard: health::Heard,
+    faults: faults::Faults,
+    /// When this agent last continued after a long time without a step.
+    woke_at: BootInstant,
     /// See `View::has_offered_terms`: the epoch and the number of renewals at the last offer.
     offered: Option<(Epoch, u64)>,
     postgres: Postgres,
@@ -146,6 +151,8 @@ impl Member {
             resumed: BootInstant::default(),
             unchecked_until: now,
             heard: health::Heard::default(),
+            faults: faults::Faults::default(),
+            woke_at: BootInstant::default(),
             offered: None,
             postgres: Postgres::new(adopted, now),
             tasks: BTreeMap::new(),
@@ -182,6 +189,9 @@ impl Member {
         events: impl IntoIterator<Item = HostEvent>,
         now: BootInstant,
     ) -> Vec<Effect> {
+        if now.since(self.now) > self.config.timings.status_recent {
+            self.woke_at = now;
+        }
         self.now = now;
         self.note_upgrade_work();
         for event in events {
@@ -205,13 +215,18 @@ impl Member {
         }
         self.observe_rounds();
         self.observe_checks_of_others();
+        self.observe_faults(&state);
         self.decision = decide(&self.view(&state));
         self.fetch.note_decision(&self.decision.reason, now);
         match &self.decision.reason {
             Reason::GivesUpLease { epoch, reason } => {
                 self.postgres.gives_up = Some((*epoch, reason.clone()));
             }
-            Reason::RestartsForSessions { in_vain } => self.postgres.restarted = Some(*in_vain),
+            Reason::RestartsForSessions { in_vain } => {
+                self.postgres.restarted = Some(*in_vain);
+                self.faults.unproven_restart = Some(now);
+            }
+            Reason::RestartsForWal => self.postgres.copies.has_restarted = true,
             _ => {}
         }
         for action in self.decision.actions.clone() {
@@ -243,7 +258,10 @@ impl Member {
         match event {
             HostEvent::Applied(state) => self.observe_state(state),
             HostEvent::Peers(peers) => self.peers = peers,
-            HostEvent::ServerExited { pid } => self.postgres.server_exited(pid, now),
+            HostEvent::ServerExited { pid } => {
+                self.note_end_of_server(pid);
+                self.postgres.server_exited(pid, now);
+            }
             HostEvent::DeadlineFired { new_incarnation } => {
                 self.lease.incarnation = new_incarnation;
                 self.lease.lose();
@@ -260,6 +278,7 @@ impl Member {
                 if self.support.is_suspended && !report.is_suspended {
                     self.resumed = now;
                 }
+                self.lease.grace = report.grace.as_ref().and_then(|grace| grace.deadline);
                 self.support = report;
             }
             HostEvent::Terminate { fast } => {
@@ -512,6 +531,7 @@ impl Member {
             now,
             timings,
             agent: AgentView {
+                node_id: self.config.node_id,
                 incarnation: self.lease.incarnation,
                 started: self.started,
                 stopping: self.stopping,

@@ -154,6 +154,10 @@ pub enum Reason {
     StopsToRewind(Position),
     Rewinds(Position),
     RewindAwaits(MemberName),
+    /// This leader has just failed, or may be about to, and would interrupt the rewind or the copy.
+    RepairAwaits(MemberName),
+    /// The leader's WAL does not fit. A copy follows if the restart does not help.
+    RestartsForWal,
     StartsStandby,
     Follows(MemberName),
     Streams(MemberName),

@@ -16,6 +16,7 @@ use crate::member::reason::Reason;
 use crate::member::view::{
     DataView, Failure, LeaseView, LocalView, PgView, Replay, Stopping, WaitingCommits,
 };
+use crate::text::Diagnostic;
 
 impl Member {
     /// The decision of the last step.
@@ -65,6 +66,8 @@ impl Member {
             fetch: self.fetch.clone(),
             has_caught_up: self.evidence.has_caught_up,
             standby_fit_since: self.heard.standby_is_fit,
+            unproven_restart: self.faults.unproven_restart,
+            stayed: self.faults.stayed,
             ..view
         }
     }
@@ -137,6 +140,7 @@ impl Member {
             data_id: local.data_id,
             eligible: serves
                 && !stopping
+                && self.evidence.save_failure.is_none()
                 && !self.is_hindered()
                 && self.state.restrictions(me).permit_leading(),
             admits_clients: serves && self.postgres.admits_clients() && !self.support.is_suspended,
@@ -182,6 +186,13 @@ impl Member {
             prepares_undo: self.prepares_undo(),
             cannot_serve: local.failing.is_some(),
             would_serve: self.would_serve(),
+            is_being_repaired: matches!(local.job, Some(Job::Rewind | Job::Clone))
+                || matches!(local.data, DataView::Empty | DataView::Incomplete)
+                || local.pg == PgView::Stopped && self.has_diverged(),
+            has_just_failed: self.has_just_failed(),
+            still_commits: local.job.is_none()
+                && self.stops_clients().is_some_and(|failing| failing.commits_complete),
+            lacks_room: server.is_some_and(|server| server.lacks_room),
             cannot_connect: self.cannot_connect(&local.pg, local.pg_since),
             is_replay_blocked: server.is_some_and(|server| server.replay == Replay::Blocked),
         }
@@ -228,6 +239,11 @@ impl Member {
     /// Why commits are waiting, and for how long.
     pub fn waiting_commits(&self) -> Option<(WaitingCommits, Duration)> {
         self.postgres.waiting_commits(self.now)
+    }
+
+    /// Why the last attempt to save the identity has failed, if it has. The member cannot vote then.
+    pub fn save_failure(&self) -> Option<&Diagnostic> {
+        self.evidence.save_failure.as_ref()
     }
 
     /// The last failure of a job, unless a later success has cleared it.

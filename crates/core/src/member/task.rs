@@ -83,6 +83,8 @@ pub(super) enum TaskStep {
         source: MemberName,
         fork: Option<Position>,
     },
+    /// Fail if this member, the source of a rewind, has just failed.
+    CheckSource(MemberName),
     /// Replace the data with the copy, and give it this id.
     UseCopy {
         data_id: DataId,
@@ -166,10 +168,9 @@ pub(super) fn job(
         Action::Initdb { .. } => {
             (Job::Initdb, vec![Record(IdentityChange::NewData(new_id())), Ask(HostRequest::Initdb)])
         }
-        // The promise is on disk before the WAL receiver ends, so that no later agent connects to the old leader again.
-        Action::Promise { epoch } => {
-            let end_receiver = Ask(HostRequest::EndWalReceiver { epoch });
-            (Job::Promise, vec![promise(epoch), Ask(HostRequest::FindServer), end_receiver])
+        Action::Promise { epoch } => (Job::Promise, proven_promise(epoch)),
+        Action::FindLastRecord { epoch } => {
+            (Job::Promise, [proven_promise(epoch), vec![Ask(HostRequest::FindEnd)]].concat())
         }
         Action::Promote { epoch, timeline } => {
             let promote = TaskStep::Promote { epoch, timeline };
@@ -216,11 +217,21 @@ pub(super) fn job(
     })
 }
 
+/// The promise is on disk before the WAL receiver ends, so that no later agent connects to the old leader again.
+fn proven_promise(epoch: Epoch) -> Vec<TaskStep> {
+    vec![
+        TaskStep::Record(IdentityChange::Promise(epoch)),
+        TaskStep::Ask(HostRequest::FindServer),
+        TaskStep::Ask(HostRequest::EndWalReceiver { epoch }),
+    ]
+}
+
 /// The data gets its new id before the rewind changes it, so that earlier acknowledgements never count for the result.
 fn rewind(source: MemberName, epoch: Epoch, fork: Position, new_id: DataId) -> Vec<TaskStep> {
     vec![
         TaskStep::CheckOrigin { source: source.clone(), fork: Some(fork) },
         TaskStep::Ask(HostRequest::PrepareRewind { source: source.clone(), epoch, fork }),
+        TaskStep::CheckSource(source.clone()),
         TaskStep::Record(IdentityChange::NewData(new_id)),
         TaskStep::Ask(HostRequest::Rewind { source, fork }),
     ]

@@ -15,7 +15,8 @@ use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::rules::peer::PeerView;
 use crate::cluster::sync::{CommitQuorum, Standby};
 use crate::ids::{
-    BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, Position, Timeline,
+    BootInstant, DataId, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position,
+    Timeline,
 };
 use crate::member::cascade::WalSource;
 use crate::text::Diagnostic;
@@ -52,6 +53,7 @@ pub enum Stopping {
 /// This process and its environment.
 #[derive(Clone, Debug, Default)]
 pub struct AgentView {
+    pub node_id: NodeId,
     /// The current incarnation of the guard.
     pub incarnation: Incarnation,
     /// When this agent process started.
@@ -80,7 +82,7 @@ pub struct LeaseView {
     /// When this agent last saw an election open or close.
     pub election_seen: BootInstant,
     /// The end of the lease, calculated from the clock reading that was taken before the applied renewal was sent.
-    /// `None` without a lease, and in maintenance mode.
+    /// It is later if the guard has reported grace. `None` without a lease, and in maintenance mode.
     pub deadline: Option<BootInstant>,
     /// The epoch for which the guard has accepted a deadline.
     pub armed: Option<Epoch>,
@@ -138,6 +140,14 @@ pub struct LocalView {
     pub primary_since: Option<BootInstant>,
     /// Set once failed checks have caused a restart: how many such restarts in a row had not helped before the last one.
     pub restarted: Option<u32>,
+    /// When failed checks last caused a restart, unless a check has passed since.
+    pub unproven_restart: Option<BootInstant>,
+    /// When this leader last had a fault for which no failover was left in the budget, and in which epoch.
+    pub stayed: Option<(Epoch, BootInstant)>,
+    /// How often a rewind has failed in this epoch, for causes other than its source.
+    pub failed_rewinds: u32,
+    /// The standby was restarted in this epoch, because the leader's WAL did not fit.
+    pub has_restarted_for_wal: bool,
     /// When each copy of this epoch ended that has not led to streaming, although it put load on the leader.
     pub useless_copies: Vec<BootInstant>,
     /// The last attempt to compare or rewind the data got no connection to the leader, and no copy has begun since.
@@ -214,6 +224,7 @@ pub struct ClusterData {
     pub disk_end: Option<Position>,
     /// The timelines from which the data's timeline descends.
     pub history: Vec<HistoryEntry>,
+    pub wal_segment_bytes: u64,
     /// pg_rewind is possible, because checksums or `wal_log_hints` are on.
     pub can_rewind: bool,
     /// End of the shutdown checkpoint, if the data was last used by a primary that was shut down properly.
@@ -273,6 +284,8 @@ pub struct RunningPg {
     pub has_stuck_query: bool,
     /// A volume of the data does not complete writes.
     pub stalled: bool,
+    /// `ClusterData::disk_end` is the end of a record. Otherwise, it can be inside one that has arrived only in part.
+    pub is_end_exact: bool,
     /// A copy of a logical slot is on disk. PostgreSQL reads it only when it starts.
     pub has_unloaded_slot: bool,
     /// On a primary: the synchronous standbys.

@@ -104,6 +104,8 @@ impl Display for Reason {
             | Self::StopsToRewind(_)
             | Self::Rewinds(_)
             | Self::RewindAwaits(_)
+            | Self::RepairAwaits(_)
+            | Self::RestartsForWal
             | Self::StartsStandby
             | Self::Follows(_)
             | Self::Streams(_)
@@ -192,7 +194,7 @@ Reason::KillsStuckQuery => f.write_str("killing PostgreSQL: writes wait for its 
             f.write_str("restarting PostgreSQL, as requested by an operator")
         }
         Reason::RestartsForSessions { .. } => {
-            f.write_str("restarting PostgreSQL: it refuses all new sessions")
+            f.write_str("restarting PostgreSQL: it does not serve its clients")
         }
         Reason::RestartsWithHigherLimits => f.write_str(
             "restarting PostgreSQL: the primary has raised max_connections or a similar limit",
@@ -297,6 +299,13 @@ fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::Rewinds(fork) => write!(f, "rewinding to {fork}, where the data has diverged"),
         Reason::RewindAwaits(from) => {
             write!(f, "waiting for a checkpoint on {from} before rewinding")
+        }
+        Reason::RepairAwaits(leader) => write!(
+            f,
+            "keeping its diverged data until {leader} has run for a while without a fault"
+        ),
+        Reason::RestartsForWal => {
+            f.write_str("restarting PostgreSQL: it cannot continue with the leader's WAL")
         }
         Reason::StartsStandby => f.write_str("starting PostgreSQL as a standby"),
         Reason::Follows(leader) => write!(f, "connecting to the leader {leader}"),

@@ -10,7 +10,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_core::member::Origin;
-use howdah_core::member::host::{Access, Answer, ServerStatus};
+use howdah_core::member::host::{Access, Answer, RepairFailure, ServerStatus};
+use howdah_core::text::Diagnostic;
 use howdah_core::{Epoch, MemberName, Position, Timeline};
 use howdah_pgdata::conf::hba::HbaMode;
 use howdah_pgdata::conf::settings::PgSettings;
@@ -106,13 +107,22 @@ pub async fn prepare_rewind(
     source: &MemberName,
     epoch: Epoch,
     fork: Position,
-) -> Result<(), RequestError> {
+) -> Result<Answer, RequestError> {
+    // After an earlier rewind, the server can need WAL that only the source of that rewind had. It would wait for it for ever.
+    if postgres.server.find_postmaster().await?.is_none()
+        && let Some(end) = start::missing_wal(postgres).await?
+    {
+        let why =
+            format!("the data needs WAL up to {end}, which is not part of the cluster's history");
+        return Ok(Answer::RepairFailed(RepairFailure::NeedsLostWal, Diagnostic(why)));
+    }
     stop_cleanly(postgres).await?;
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     rewind::rewind_possible(&control)?;
     let (end, _) = postgres.data.disk_end(&control).await?;
     check_source(postgres, &rewind_source(postgres, source)?).await?;
-    save_diverged(postgres, &control, epoch, fork, end).await.map(drop)
+    save_diverged(postgres, &control, epoch, fork, end).await?;
+    Ok(Answer::Done)
 }
 
 pub(super) fn rewind_source(
@@ -343,17 +353,19 @@ async fn check_source(
     let check = rewind::check_source(source, &password, Duration::from_secs(5)).await;
     let check = check.map_err(RequestError::of_source)?;
     if check.in_recovery {
-        return Err(RequestError::Failed("the source of the rewind is in recovery".into()));
+        return Err(RequestError::SourceFailed("the source of the rewind is in recovery".into()));
     }
     if !check.standby_signal {
         // pg_rewind would remove the target's standby.signal, and the target would then start
         // read-write.
-        return Err(RequestError::Failed("the source of the rewind has no standby.signal".into()));
+        return Err(RequestError::SourceFailed(
+            "the source of the rewind has no standby.signal".into(),
+        ));
     }
     require_tablespaces(check.missing_tablespace)?;
     let newest = postgres.state().timelines.newest();
     if Some(check.checkpoint_timeline) != newest {
-        return Err(RequestError::Failed(
+        return Err(RequestError::SourceFailed(
             "the source of the rewind has not completed a checkpoint since its promotion".into(),
         ));
     }
@@ -362,7 +374,7 @@ async fn check_source(
 
 pub(super) fn require_tablespaces(missing: Option<String>) -> Result<(), RequestError> {
     let why = |name| format!("the source lacks the files of tablespace {name}");
-    missing.map_or(Ok(()), |name| Err(RequestError::Failed(why(name))))
+    missing.map_or(Ok(()), |name| Err(RequestError::SourceFailed(why(name))))
 }
 
 /// Parses a line such as `  123/456 kB (27%) copied`.

@@ -188,6 +188,7 @@ impl LocalPostgres {
             system_identifier: control.system_identifier,
             disk_end,
             history,
+            wal_segment_bytes: control.wal_segment_size,
             can_rewind: (control.data_checksums || control.wal_log_hints)
                 && !crate::upgrade_files::rewind_would_delete_old_data(
                     &self.context.config.postgresql.data_dir,

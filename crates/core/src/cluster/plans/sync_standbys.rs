@@ -24,7 +24,7 @@ pub struct Candidate {
     pub priority: u32,
     /// It could not continue a logical slot, or is not fit to lead. In mode `on`, only the selected standbys can take over.
     pub is_incomplete: bool,
-    /// A rolling restart waits to make it the leader again.
+    /// A rolling restart or a failback waits to make it the leader again.
     pub is_next_leader: bool,
     /// A failure of the zone would take both copies of a commit, so it is used only if the others are too few.
     pub is_in_leaders_zone: bool,

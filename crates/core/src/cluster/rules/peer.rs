@@ -100,6 +100,18 @@ pub struct PeerFacts {
     /// It has replayed its WAL, and has been trying in vain to stream from the leader of this epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cannot_connect: Option<Epoch>,
+    /// Its data is missing or has diverged, and a rewind or a copy is due or running.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_being_repaired: bool,
+    /// It leads, and its PostgreSQL has recently crashed, hung or stopped its clients.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_just_failed: bool,
+    /// Its checks fail, but open sessions still commit.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub still_commits: bool,
+    /// See `ServerStatus::lacks_room`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_room: bool,
 }
 
 impl PeerView {

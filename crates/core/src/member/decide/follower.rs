@@ -3,17 +3,18 @@
 //! Diverged data is rewound or replaced before it follows a leader (rule S10). An unfinished copy and data with an
 //! unfinished rewind are never started. A member follows only a leader whose timeline is recorded.
 //!
-//! Data is replaced only if there is evidence that it cannot be used, or that only a copy can end an outage. A failure is
-//! not sufficient: its cause may be a setting, a password or a full disk, and a copy would not help.
+//! Data is replaced only if there is evidence that it cannot be used, if it has diverged and no rewind succeeds, or if only a
+//! copy can end an outage. Another failure is not sufficient: its cause may be a setting, a password or a full disk, and a copy
+//! would not help.
 
 use std::time::Duration;
 
-use super::{PAUSE_MAX, UPSTREAM_PATIENCE, cut_off, replay, restarts, source};
+use super::{PAUSE_MAX, UPSTREAM_PATIENCE, cut_off, repair, replay, restarts, source};
 use crate::cluster::LeaderRecord;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::incident::CloneCause;
 use crate::cluster::rules::peer::PeerView;
-use crate::ids::{MemberName, Position};
+use crate::ids::{Lsn, MemberName, Position};
 use crate::member::action::{Action, Decision};
 use crate::member::cascade::WalSource;
 use crate::member::reason::Reason;
@@ -141,7 +142,7 @@ fn await_promotion(view: &View<'_>) -> Option<Decision> {
 }
 
 /// Whether the first commits of the new leader would wait for this member.
-fn is_needed(view: &View<'_>, record: &LeaderRecord) -> bool {
+pub(super) fn is_needed(view: &View<'_>, record: &LeaderRecord) -> bool {
     let others = replay::prompt_standbys(view, Some(&record.holder)).count();
     view.state.sync.record().is_some() && others < view.state.settings.sync_policy().count
 }
@@ -161,8 +162,11 @@ fn await_barrier(view: &View<'_>, record: &LeaderRecord) -> Option<Decision> {
 
 fn rewind(view: &View<'_>, data: &ClusterData, record: &LeaderRecord, fork: Position) -> Decision {
     let possible = view.state.settings.use_pg_rewind && data.can_rewind && fork.lsn.0 > 0;
-    if !possible {
+    if !possible || repair::has_tried_enough_rewinds(view) {
         return clone_because(view, CloneCause::CannotRewind { fork });
+    }
+    if let Some(wait) = repair::await_stable_leader(view, record) {
+        return wait;
     }
     let source = record.holder.clone();
     // Until the source has completed a checkpoint on its new timeline, its control file names the old one, and
@@ -214,6 +218,18 @@ fn running(
         return Decision::act(Action::Stop, Reason::ClonesUnknownTimeline(end.timeline));
     }
     if let Some(fork) = fork {
+        // Only a whole record can diverge, and the former leader may have failed in the middle of one.
+        if !pg.is_end_exact
+            && pg.timeline == fork.timeline
+            && pg.replayed <= fork.lsn
+            && view.failures(Job::Promise) == 0
+        {
+            let epoch = record.epoch;
+            return Decision::act(Action::FindLastRecord { epoch }, Reason::Follows(leader));
+        }
+        return Decision::act(Action::Stop, Reason::StopsToRewind(fork));
+    }
+    if let Some(fork) = incomplete_record_blocks(view, data, pg) {
         return Decision::act(Action::Stop, Reason::StopsToRewind(fork));
     }
     let reason = match &source {
@@ -222,6 +238,18 @@ fn running(
     };
     let follow = Decision::act(Action::Follow { leader, epoch: record.epoch, source }, reason);
     view.unless_failed(Job::Follow, copy_if_locked_out(view, record).unwrap_or(follow))
+}
+
+/// The fork point, if an incomplete record begins there and reaches the next segment. PostgreSQL would ask the leader only for
+/// that segment, so the record must be removed before a new start.
+fn incomplete_record_blocks(
+    view: &View<'_>,
+    data: &ClusterData,
+    pg: &RunningPg,
+) -> Option<Position> {
+    let fork = diverged_at(view, data, Position { timeline: pg.timeline, lsn: pg.received })?;
+    let segment = |lsn: Lsn| lsn.0.checked_div(data.wal_segment_bytes);
+    (segment(fork.lsn) != segment(pg.received)).then_some(fork)
 }
 
 pub(super) fn activity(source: &WalSource, streaming: bool, leader: &MemberName) -> Reason {
@@ -275,10 +303,15 @@ fn following(
     let wait_until = view.local.pg_since + view.timings.streaming_errors.max(PAUSE_MAX);
     if view.now >= wait_until && source.is_some() {
         // The former leader may have sent or archived more WAL after this member had compared the histories.
-        if let Some(fork) = data.disk_end.and_then(|end| diverged_at(view, data, end)) {
+        let received = data.disk_end.map(|known| Position { lsn: end, ..known });
+        if let Some(fork) = received.and_then(|end| diverged_at(view, data, end)) {
             return Decision::act(Action::Stop, Reason::StopsToRewind(fork));
         }
         if let Replay::WalDoesNotFit(cause) = &pg.replay {
+            // A server that has read the history of an abandoned timeline forgets it only when it restarts.
+            if !view.local.has_restarted_for_wal {
+                return Decision::act(Action::Stop, Reason::RestartsForWal);
+            }
             return clone_because(view, CloneCause::WalDoesNotFit(cause.clone()));
         }
     }

@@ -1,8 +1,8 @@
-//! What a member does if its PostgreSQL runs, but does not serve clients (rules W1 to W5 in docs/protocol.md).
+//! What a member does if its PostgreSQL runs, but does not serve clients (rules W1 to W5 and B1 in docs/protocol.md).
 
 use std::time::Duration;
 
-use super::{holder, sync};
+use super::{budget, holder, sync};
 use crate::cluster::LeaderRecord;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;
@@ -33,10 +33,46 @@ pub(super) fn decide(view: &View<'_>) -> Option<Decision> {
     // After the repair of a cause that all members share, a standby can be the first to pass its check. The leader therefore
     // hands over only if a check of its own has failed that began after a standby had reported success (rule W1).
     let differs = view.local.standby_fit_since.is_some_and(|fit| failing.repeated_at >= fit);
-    if failing.lasted >= limit(view, in_vain) && differs && has_successor(view, record) {
-        return stop(view, record, ReleaseReason::CannotServe { in_vain });
+    if !differs || !has_successor(view, record) {
+        return restart(view, in_vain);
     }
-    restart(view, in_vain)
+    let hand_over = || stop(view, record, ReleaseReason::CannotServe { in_vain });
+    match remedy(view, record, failing, limit(view, in_vain)) {
+        Remedy::HandOver if failing.lasted >= limit(view, in_vain) => hand_over(),
+        Remedy::Restart if failing.lasted >= limit(view, 0) && !is_busy(view) => {
+            Some(Decision::act(Action::Stop, Reason::RestartsForSessions { in_vain: 0 }))
+        }
+        Remedy::HandOver | Remedy::Restart | Remedy::Continue => None,
+    }
+}
+
+enum Remedy {
+    HandOver,
+    Restart,
+    Continue,
+}
+
+/// What a leader does whose checks fail, while a standby could take over (rule B1). A restart gets `patience` to succeed.
+fn remedy(view: &View<'_>, record: &LeaderRecord, failing: &Failing, patience: Duration) -> Remedy {
+    if failing.symptom == Symptom::VolumeFull && !budget::has_room_elsewhere(view) {
+        return Remedy::Continue;
+    }
+    if !budget::keeps_leader(view, record) {
+        return Remedy::HandOver;
+    }
+    match (failing.symptom, view.local.unproven_restart) {
+        // The clients have used up the processes. A restart would only end the sessions that work.
+        (Symptom::NoProcesses, _) if failing.commits_complete => Remedy::Continue,
+        // A restart repairs neither a volume nor a catalog.
+        (Symptom::VolumeFull | Symptom::VolumeFails | Symptom::NoSessions, _) => Remedy::HandOver,
+        (_, None) => Remedy::Restart,
+        (_, Some(at)) if view.now.since(at) < patience => Remedy::Continue,
+        (_, Some(_)) => Remedy::HandOver,
+    }
+}
+
+fn is_busy(view: &View<'_>) -> bool {
+    view.local.job.is_some() || view.agent.stopping != Stopping::No
 }
 
 /// Whether the leader lets its lease expire. It cannot rely on a release, because that needs proof that PostgreSQL has
@@ -91,8 +127,11 @@ fn stop(view: &View<'_>, record: &LeaderRecord, reason: ReleaseReason) -> Option
 /// Restarts a server that refuses all sessions (rule W5). A leader waits at least as long as it would for a failover.
 fn restart(view: &View<'_>, failovers_in_vain: u32) -> Option<Decision> {
     let failing = view.local.failing.as_ref()?;
-    let is_busy = view.local.job.is_some() || view.agent.stopping != Stopping::No;
-    if failing.symptom != Symptom::NeedsRestart || is_busy {
+    let is_needed = match failing.symptom {
+        Symptom::NoProcesses => !failing.commits_complete,
+        other => other == Symptom::NeedsRestart,
+    };
+    if !is_needed || is_busy(view) {
         return None;
     }
     // A restart after which the checks have soon failed again has not helped, so the next one waits longer.

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::authority::{disk_lsn, promised};
-use super::{bootstrap, min_duration_of, switchover, sync};
+use super::{bootstrap, budget, min_duration_of, switchover, sync};
 use crate::cluster::LeaderRecord;
 use crate::cluster::activity::job::Job;
 use crate::cluster::command::{Command, Release};
@@ -155,7 +155,8 @@ fn why_not_restarted(
     // would have to be copied, which costs more than a slightly shorter outage gains. A restart that an operator has
     // requested does not count as a crash: it can end with a kill, but has completed a checkpoint just before.
     let crashed = data.shutdown_end.is_none() && !view.local.restart;
-    if crashed && data.can_rewind && may_fail_over_at_once(view) {
+    let may_leave = !budget::keeps_leader(view, record);
+    if crashed && may_leave && data.can_rewind && may_fail_over_at_once(view) {
         return Some(ReleaseReason::CrashedWithFailoverQuorum);
     }
     let limit = Duration::from_millis(view.state.settings.primary_start_timeout_ms);
@@ -164,7 +165,7 @@ fn why_not_restarted(
     }
 
     // Before the limit, the leader gives up only if another member can take over. With a limit of 0, it does not try first.
-    let restarts = if limit.is_zero() { 0 } else { RESTARTS_WITH_CANDIDATE };
+    let restarts = if limit.is_zero() && may_leave { 0 } else { RESTARTS_WITH_CANDIDATE };
     let has_successor = failures >= restarts && may_be_replaced(view, record)
         || failures >= RESTARTS_BEFORE_FETCH && may_be_replaced_after_fetch(view);
     if !has_successor {

@@ -79,6 +79,7 @@ fn is_harmless(action: &Action) -> bool {
         | Action::Propose(_)
         | Action::Vote { .. }
         | Action::Promise { .. }
+        | Action::FindLastRecord { .. }
         | Action::Follow { .. }
         | Action::RecordTimeline { .. }
         | Action::Checkpoint

@@ -452,7 +452,9 @@ fn candidate(view: &View<'_>, tags: &Tags, standby: Standby, flushed: Lsn) -> Ca
         ),
         is_in_leaders_zone: view.state.is_in_leaders_zone(&standby.member),
         priority: tags.sync_priority,
-        is_next_leader: view.state.awaited_leader() == Some(&standby.member),
+        is_next_leader: view.state.awaited_leader() == Some(&standby.member)
+            || !view.state.settings.failback_after.is_off()
+                && view.state.is_preferred_to(&standby.member, &view.me),
         is_incomplete: view.recent_peer(&standby.member).is_some_and(|peer| peer.facts.lacks_slot)
             || !view.state.is_fit(&standby.member),
         flushed,

@@ -1,4 +1,4 @@
-//! Counts the copies since a member last streamed or was the primary, so that copies that do not help come to an end.
+//! Counts the repairs since a member last streamed or was the primary, so that those which do not help come to an end.
 
 use crate::ids::BootInstant;
 
@@ -15,12 +15,24 @@ pub struct Copies {
     pub useless: Vec<BootInstant>,
     /// See `LocalView::leader_is_full`.
     pub leader_is_full: bool,
+    /// See `LocalView::failed_rewinds`.
+    pub failed_rewinds: u32,
+    /// The running job fails because of its source.
+    pub source_has_failed: bool,
+    /// See `LocalView::has_restarted_for_wal`.
+    pub has_restarted: bool,
 }
 
 impl Copies {
     /// Called when the member streams or leads, when another member leads, and when an operator requests a copy.
     pub fn forget(&mut self) {
         *self = Self::default();
+    }
+
+    /// Called while the leader has just failed, which explains the failures of the repairs.
+    pub fn excuse(&mut self) {
+        self.useless.clear();
+        self.failed_rewinds = 0;
     }
 
     /// Whether the member should continue with its present data, although an operator has requested a copy.

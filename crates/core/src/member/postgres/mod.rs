@@ -18,7 +18,7 @@ use super::identity::Identity;
 use crate::cluster::activity::job::Job;
 use crate::cluster::history::event::ReleaseReason;
 use crate::cluster::sync::CommitQuorum;
-use crate::ids::{BootInstant, Epoch, Lsn, MemberName};
+use crate::ids::{BootInstant, Epoch, Lsn, MemberName, Position};
 use crate::member::cascade::WalSource;
 use crate::member::decide::UPSTREAM_PATIENCE;
 use crate::member::view::{ClusterData, DataView, Failure, LocalView, PgView, RunningPg, SyncView};
@@ -59,6 +59,8 @@ struct Server {
     /// A query has held back the replay, and did not end when it was terminated.
     has_stuck_query: bool,
     health: Health,
+    /// Set once the end of the last record was found on disk: up to here, received WAL belongs to an incomplete record.
+    incomplete_to: Option<Position>,
 }
 
 /// The state behind [`LocalView`], which describes the fields that both have.
@@ -454,6 +456,10 @@ impl Postgres {
             checked_since: self.server.health.first_at,
             primary_since: self.first_check_as_primary.map(|(_, at)| at),
             restarted: self.restarted,
+            unproven_restart: None,
+            stayed: None,
+            failed_rewinds: self.copies.failed_rewinds,
+            has_restarted_for_wal: self.copies.has_restarted,
             useless_copies: self.copies.useless.clone(),
             leader_is_full: self.copies.leader_is_full,
             reinit: self.reinit,
@@ -492,6 +498,7 @@ impl Postgres {
             has_remote_apply: status.has_remote_apply,
             has_stuck_query: server.has_stuck_query,
             stalled: status.stalled,
+            is_end_exact: server.incomplete_to.is_some(),
             has_unloaded_slot: status.has_unloaded_slot,
             sync: SyncView {
                 commits: status.commit_quorum.clone(),

@@ -93,10 +93,26 @@ impl Postgres {
     pub(super) fn raise_disk_end(&mut self, status: &ServerStatus) {
         let DataView::Cluster(data) = &mut self.data else { return };
         let end = Position { timeline: status.timeline, lsn: status.received };
+        if self.server.incomplete_to.is_some_and(|known| end <= known) {
+            return;
+        }
+        self.server.incomplete_to = None;
         if data.disk_end.unwrap_or_default() < end {
             data.disk_end = Some(end);
             data.history.clone_from(&status.history);
         }
+    }
+
+    /// Called when the end of the last whole record was found on the disk of a standby that has no source of WAL.
+    pub fn found_last_record(&mut self, end: Position) {
+        let is_detached = |status: &&ServerStatus| status.in_recovery && !status.has_upstream;
+        let Some(status) = self.server.status.as_ref().filter(is_detached) else { return };
+        let DataView::Cluster(data) = &mut self.data else { return };
+        if status.timeline == end.timeline {
+            data.disk_end = Some(end);
+        }
+        self.server.incomplete_to =
+            Some(Position { timeline: status.timeline, lsn: status.received.max(end.lsn) });
     }
 
     pub(super) fn set_status(&mut self, mut status: ServerStatus, now: BootInstant) {

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 
 use crate::cluster::earlier::Earlier;
-use crate::cluster::rules::peer::PeerView;
+use crate::cluster::rules::peer::{PeerData, PeerView};
 use crate::cluster::sync::{Mode, Standby};
 use crate::cluster::{Ballot, ClusterState, Ineligible, Unfit};
 use crate::ids::{Epoch, Lsn, MemberName};
@@ -39,6 +39,7 @@ pub enum Requirement {
     HasKnownOrigin,
     HasNotDiverged,
     IsReachable,
+    HasData,
     IsReady,
     IsStandby,
     StreamsFromLeader,
@@ -105,6 +106,7 @@ impl<'a> Evidence<'a> {
                 R::IsNotFenced,
                 R::IsAtActiveSite,
                 R::IsReachable,
+                R::HasData,
                 R::HasRecentWal,
             ],
             Self::Replacement { .. } => &[
@@ -281,6 +283,13 @@ impl Requirement {
                 Some(Ineligible::OtherSite(state.site_of(member)?.to_owned()))
             }
             Self::IsReachable => status.is_none().then_some(Ineligible::Unreachable),
+            Self::HasData => {
+                let has_data = match status?.data {
+                    Some(data) => matches!(data, PeerData::Cluster(_)),
+                    None => !status?.facts.is_being_repaired,
+                };
+                (!has_data).then_some(Ineligible::NotReady)
+            }
             Self::IsReady => match status? {
                 status if status.stopping => Some(Ineligible::Stopping),
                 status => (!status.eligible).then_some(Ineligible::NotReady),

@@ -24,7 +24,7 @@ use crate::ids::{Lsn, MemberName, Position, Timeline, WallTime};
 use crate::safety_rules::safety_rules;
 
 /// A leader that fails again within this many renewals of its lease, ten minutes by default, will probably keep failing.
-const RENEWALS_OF_A_RECOVERED_LEADER: u64 = 600;
+pub(crate) const RENEWALS_OF_A_RECOVERED_LEADER: u64 = 600;
 
 /// The result of an election if it were closed now.
 #[derive(Clone, Debug, PartialEq, Eq)]
