@@ -11,8 +11,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::FailoverRequest;
 use howdah_tests::checks::{lost, open_sessions, start_writer, wait_for_ack_after};
+use howdah_tests::faults::fault::crash_each_leader;
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::{Cluster, Disks, Options, Volume, ask, check_speed, skip, wait_for};
+use howdah_tests::seeded_rng::SeededRng;
+use howdah_tests::{Cluster, Disks, Machine, Options, Volume, ask, check_speed, skip, wait_for};
 use nix::sys::signal::Signal;
 
 /// n1 has its data on its own volume.
@@ -41,6 +43,36 @@ async fn postgresql_is_overloaded_or_hangs() -> Result<()> {
         hanging_promotion_is_abandoned_and_another_member_leads
     );
     cluster.check_logs()
+}
+
+// tier: gate
+#[tokio::test]
+async fn the_workload_causes_at_most_one_failover() -> Result<()> {
+    let mut cluster = Cluster::new("workload", Options::default())?;
+    let machines = Machine::prepare(&mut cluster, 600)?;
+    cluster.start_all().await?;
+    let leader = cluster.settle().await?;
+    if machines.is_empty() || !Volume::can_be_limited() {
+        skip("no disk can be limited on this host")?;
+    } else {
+        let epoch = cluster.status().await?.epoch;
+        wait_for("grace", || async {
+            Machine::saturate_logs(&machines, Duration::from_secs(10)).await?;
+            ensure!(
+                cluster.members[leader].log().contains("overload delays the renewal"),
+                "no renewal was late"
+            );
+            Ok(())
+        })
+        .await?;
+        cluster.settle().await?;
+        ensure!(cluster.status().await?.epoch == epoch, "the load has ended the lease");
+    }
+    let copies = cluster.copies();
+    crash_each_leader(&cluster, Duration::ZERO, &mut SeededRng(1)).await?;
+    cluster.settle().await?;
+    ensure!(cluster.copies() == copies, "a standby has lost its data");
+    cluster.check_own_logs()
 }
 
 /// Checks that the leader and the epoch do not change for `time`.

@@ -14,7 +14,7 @@ async fn writes_resume_although_postgresql_runs() -> Result<()> {
         a_standby_without_shared_memory_is_restarted,
         a_lock_that_blocks_the_check_causes_no_failover,
         a_leader_in_a_smart_shutdown_hands_over,
-        a_leader_with_a_hanging_log_hands_over
+        its_successor_restarts_a_server_whose_log_hangs
     );
     cluster.check_logs()
 }
@@ -46,27 +46,37 @@ async fn a_lock_that_blocks_the_check_causes_no_failover(cluster: &mut Cluster) 
 }
 
 async fn a_leader_in_a_smart_shutdown_hands_over(cluster: &mut Cluster) -> Result<()> {
-    let old = cluster.members[cluster.leader().await?].name.clone();
-    hands_over(cluster, Gray::Signal(Signal::SIGTERM, "")).await?;
+    let (old, new) = writes_resume(cluster, Gray::Signal(Signal::SIGTERM, "")).await?;
+    ensure!(new != old, "the leader is the same");
+    let log = cluster.members[old].log();
+    ensure!(log.contains("clients could not write"), "the leader has resigned for another reason");
+    let old = &cluster.members[old].name;
     let history = cluster.howdah(&["history", "-e"])?;
     let is_split = history.contains(&format!("PostgreSQL on {old} was running, but clients"));
     ensure!(!is_split, "the failover has an outage of its own before it:\n{history}");
     Ok(())
 }
 
-async fn a_leader_with_a_hanging_log_hands_over(cluster: &mut Cluster) -> Result<()> {
-    hands_over(cluster, Gray::Signal(Signal::SIGSTOP, "logger")).await
+/// The previous failover has spent the budget.
+async fn its_successor_restarts_a_server_whose_log_hangs(cluster: &mut Cluster) -> Result<()> {
+    let (old, new) = writes_resume(cluster, Gray::Signal(Signal::SIGSTOP, "logger")).await?;
+    ensure!(new == old, "there was a second failover");
+    let log = cluster.members[old].log();
+    ensure!(
+        log.contains("it does not serve its clients"),
+        "the leader has not restarted its server"
+    );
+    Ok(())
 }
 
-async fn hands_over(cluster: &mut Cluster, fault: Gray) -> Result<()> {
-    let leader = cluster.leader().await?;
-    cluster.members[leader].psql("TRUNCATE gray")?;
+/// Returns the leaders before and after the fault.
+async fn writes_resume(cluster: &mut Cluster, fault: Gray) -> Result<(usize, usize)> {
+    let old = cluster.leader().await?;
+    cluster.members[old].psql("TRUNCATE gray")?;
     let proxies = cluster.members.iter().map(|member| (member.host.clone(), member.write_port));
     let clients = Clients::start(proxies.collect())?;
-    fault.check(cluster, &[], leader, &clients).await?;
-    let primary = &cluster.members[cluster.settle().await?];
-    ensure!(primary.name != cluster.members[leader].name, "the leader is the same");
-    let log = cluster.members[leader].log();
-    ensure!(log.contains("clients could not write"), "the leader has resigned for another reason");
-    clients.check_rows(|sql| primary.psql(sql)).map(drop)
+    fault.check(cluster, &[], old, &clients).await?;
+    let new = cluster.settle().await?;
+    clients.check_rows(|sql| cluster.members[new].psql(sql))?;
+    Ok((old, new))
 }

@@ -158,6 +158,14 @@ fn no_acknowledged_commit_is_lost(synchronous_mode: Mode, synchronous_mode_stric
     check_commits(&totals);
 }
 
+#[test]
+fn causes_that_follow_the_leader_and_slow_disks_keep_the_promises() {
+    for settings in [in_mode(Mode::Quorum, true), in_mode(Mode::Off, false)] {
+        let totals = run_all(&settings, |sim| sim.with_workload_faults().with_gray_faults());
+        assert!(seeds().count() <= 100 || totals.situations.contains_key("it gets grace"));
+    }
+}
+
 fn check_commits(totals: &Totals) {
     if seeds().count() > 100 {
         let acknowledged = totals.acknowledged;

@@ -22,3 +22,4 @@ mod slow_work;
 mod sync_walk;
 mod timings;
 mod upgrades;
+mod workload;

@@ -189,6 +189,7 @@ impl World {
                 seen: record.renewals,
                 acknowledged: None,
                 support: None,
+                grace: None,
                 at: None,
             }),
             Kind::Release => Command::from(Release {

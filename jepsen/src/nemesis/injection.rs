@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use howdah_rpc::control::RestartRequest;
-use howdah_tests::faults::fault::suspend;
+use howdah_tests::faults::fault::{crash_each_leader, suspend};
 use howdah_tests::seeded_rng::SeededRng;
-use howdah_tests::{Cluster, Fault, Member, wait_up_to};
+use howdah_tests::{Cluster, Fault, Machine, Member, wait_up_to};
 
 use super::{
     COMMAND_TIMEOUT, Environment, Nemesis, RECOVERY_LIMIT, SHORT, administrator, busy, cut, data,
@@ -35,6 +35,8 @@ impl Nemesis {
                 fault.inject(environment.cluster, environment.net, index, length, rng).await
             }
             Self::Gray => gray::inject(environment, index, rng).await,
+            Self::CrashFollowsLeader => crash_each_leader(environment.cluster, length, rng).await,
+            Self::LogsSaturated => Machine::saturate_logs(environment.machines, length).await,
             Self::DiskFull => data::fill(environment, index, length).await,
             Self::LogFull => data::fill_log(environment, index, length, rng).await,
             Self::PowerLost => data::lose_power(environment, &[index], length).await,

@@ -17,7 +17,7 @@ pub(crate) mod sites;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use howdah_tests::Fault;
+use howdah_tests::{Fault, Volume};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use cut::{Ports, cut};
@@ -140,6 +140,10 @@ pub enum Nemesis {
     StuckQuery,
     /// An import fills the links from the leader to the standbys.
     SaturatedLink,
+    /// A process of the primary is killed again and again, whichever member leads.
+    CrashFollowsLeader,
+    /// A bulk load saturates the disks of all replicated logs, which have a queue and a limited rate.
+    LogsSaturated,
     /// A member crashes while it takes a backup.
     RunnerKilled,
     /// The server of the store for backups is killed again and again.
@@ -242,11 +246,15 @@ impl Nemesis {
             | Self::LogFull
             | Self::DiskHung
             | Self::LogHung
+            | Self::LogsSaturated
             | Self::PowerLost
             | Self::Blackout
                 if !volumes =>
             {
                 Some("loop mounts, which need root")
+            }
+            Self::LogsSaturated if !Volume::can_be_limited() => {
+                Some("controller blkio of cgroup v1")
             }
             _ => None,
         }
@@ -266,6 +274,7 @@ impl Nemesis {
             | Self::RolesChanged
             | Self::DatabaseClosed
             | Self::SaturatedLink
+            | Self::CrashFollowsLeader
             | Self::MajorityLost => Target::Leader,
             _ => Target::AnyMember,
         }
@@ -287,6 +296,7 @@ impl Nemesis {
             Self::LinkCut
             | Self::BeatsCut
             | Self::SaturatedLink
+            | Self::LogsSaturated
             | Self::Report
             | Self::LongReads
             | Self::ManySessions

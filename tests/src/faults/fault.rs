@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -161,5 +161,40 @@ pub async fn suspend(pids: &[i32], length: Duration) -> Result<()> {
     for pid in pids.iter().rev() {
         let _ = kill(Pid::from_raw(*pid), Signal::SIGCONT);
     }
+    Ok(())
+}
+
+/// Crashes the primary four times within about `length`, wherever it runs, as a statement does that an application repeats.
+/// Fails if this causes more than one failover.
+pub async fn crash_each_leader(
+    cluster: &Cluster,
+    length: Duration,
+    rng: &mut SeededRng,
+) -> Result<()> {
+    const CRASHES: u32 = 4;
+    let before = cluster.status().await?.epoch;
+    for _ in 0..CRASHES {
+        let leader = &cluster.members[cluster.leader().await?];
+        let postmaster = leader.postmaster()?;
+        ensure!(
+            leader.psql("COPY (SELECT) TO PROGRAM 'kill -9 $PPID'").is_err(),
+            "the backend has survived"
+        );
+        wait_for("the end of the server", || async {
+            ensure!(leader.postmaster().ok() != Some(postmaster), "it still runs");
+            Ok(())
+        })
+        .await?;
+        wait_for("a primary", || async {
+            let answer =
+                cluster.members[cluster.leader().await?].psql("SELECT pg_is_in_recovery()")?;
+            ensure!(answer.trim() == "f", "the leader is in recovery");
+            Ok(())
+        })
+        .await?;
+        tokio::time::sleep(rng.between(Duration::ZERO, length / 2)).await;
+    }
+    let failovers = cluster.status().await?.epoch - before;
+    ensure!(failovers <= 1, "{CRASHES} crashes have caused {failovers} failovers");
     Ok(())
 }

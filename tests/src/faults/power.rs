@@ -6,7 +6,9 @@
 //! simulated.
 
 use std::fs::File;
+use std::io::{self, Write as _};
 use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
@@ -35,7 +37,7 @@ impl Machine {
             let (data, log) = (member.dir.join("volume"), member.dir.join("log"));
             let volumes = (
                 Volume::new(&data, data_megabytes, user)?,
-                Volume::new(&log, LOG_MEGABYTES, user)?,
+                Volume::with_queue(&log, LOG_MEGABYTES, user)?,
             );
             let (Some(data), Some(log)) = volumes else { return Ok(Vec::new()) };
             member.data = data.mount_point.join("data");
@@ -44,6 +46,29 @@ impl Machine {
         }
         cluster.configure()?;
         Ok(machines)
+    }
+
+    /// Keeps the disks of all replicated logs so busy for `length` that a sync takes longer than a lease lasts.
+    pub async fn saturate_logs(machines: &[Self], length: Duration) -> Result<()> {
+        let _limits =
+            machines.iter().map(|machine| machine.log.limit(2)).collect::<Result<Vec<_>>>()?;
+        let mut loads = Vec::new();
+        for machine in machines {
+            let (file, end) = (machine.log.mount_point.join("load"), Instant::now() + length);
+            loads.push(tokio::task::spawn_blocking(move || -> io::Result<()> {
+                while Instant::now() < end {
+                    let mut load = File::create(&file)?;
+                    load.write_all(&vec![1; 12 << 20])?;
+                    load.sync_all()?;
+                    std::fs::remove_file(&file)?;
+                }
+                Ok(())
+            }));
+        }
+        for load in loads {
+            load.await??;
+        }
+        Ok(())
     }
 
     /// Simulates a power failure of these members' machines, and mounts their volumes again. Starts no member.

@@ -16,7 +16,12 @@ use crate::test_env::skip;
 pub struct Volume {
     pub mount_point: PathBuf,
     image: PathBuf,
+    /// A second loop device is in front of the first, so that [`Volume::limit`] makes requests queue up as before a real disk.
+    has_queue: bool,
 }
+
+/// Only version 1 of the control groups can limit a device for all processes.
+const THROTTLE: &str = "/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device";
 
 fn run(program: &str, args: &[&str]) -> Result<()> {
     let output = Command::new(program).args(args).output().with_context(|| program.to_owned())?;
@@ -35,13 +40,31 @@ impl Volume {
         megabytes: u64,
         user: Option<(u32, u32)>,
     ) -> Result<Option<Self>> {
+        Self::create(mount_point, megabytes, user, false)
+    }
+
+    /// Like [`Volume::new`], but [`Volume::limit`] can slow it down.
+    pub fn with_queue(
+        mount_point: &Path,
+        megabytes: u64,
+        user: Option<(u32, u32)>,
+    ) -> Result<Option<Self>> {
+        Self::create(mount_point, megabytes, user, true)
+    }
+
+    fn create(
+        mount_point: &Path,
+        megabytes: u64,
+        user: Option<(u32, u32)>,
+        has_queue: bool,
+    ) -> Result<Option<Self>> {
         if !nix::unistd::geteuid().is_root() {
             return skip("loop mounts need root").map(|()| None);
         }
         fs::create_dir_all(mount_point)?;
         let image = mount_point.with_extension("img");
         fs::File::create(&image)?.set_len(megabytes << 20)?;
-        let volume = Self { mount_point: mount_point.to_owned(), image };
+        let volume = Self { mount_point: mount_point.to_owned(), image, has_queue };
         let made = run("mkfs.ext4", &["-q", "-F", "-m", "0", &volume.image.to_string_lossy()]);
         if let Err(why) = made.and_then(|()| volume.mount()) {
             return skip(format!("loop mounts do not work on this host: {why}")).map(|()| None);
@@ -55,7 +78,32 @@ impl Volume {
     pub fn mount(&self) -> Result<()> {
         let (image, mount_point) =
             (self.image.to_string_lossy(), self.mount_point.to_string_lossy());
-        run("mount", &["-o", "loop,errors=remount-ro", &image, &mount_point])
+        let mount =
+            |source: &str| run("mount", &["-o", "loop,errors=remount-ro", source, &mount_point]);
+        if !self.has_queue {
+            return mount(&image);
+        }
+        run("losetup", &["--find", &image])?;
+        let inner =
+            format!("/dev/{}", self.loop_device()?.context("the image has no loop device")?);
+        let mounted = mount(&inner);
+        // The kernel postpones this until the outer device is gone.
+        run("losetup", &["--detach", &inner])?;
+        mounted?;
+        let outer = nix::libc::minor(fs::metadata(&self.mount_point)?.dev());
+        run("losetup", &["--direct-io=on", &format!("/dev/loop{outer}")])
+    }
+
+    pub fn can_be_limited() -> bool {
+        fs::File::options().write(true).open(THROTTLE).is_ok()
+    }
+
+    /// Limits the writes to a volume [with a queue](Volume::with_queue), until the returned value is dropped.
+    pub fn limit(&self, megabytes_per_second: u64) -> Result<Limited> {
+        let inner = self.loop_device()?.context("the volume is not mounted")?;
+        let device = fs::read_to_string(format!("/sys/block/{inner}/dev"))?.trim().to_owned();
+        fs::write(THROTTLE, format!("{device} {}", megabytes_per_second << 20))?;
+        Ok(Limited { device })
     }
 
     /// Lets all writes hang until the returned value is dropped, as on a disk that does not respond.
@@ -114,22 +162,23 @@ impl Volume {
     /// remains active. If it has an error, another mount would show the same error.
     fn wait_until_unused(&self) -> Result<()> {
         let deadline = Instant::now() + Duration::from_secs(30);
-        while self.is_attached()? {
+        while self.loop_device()?.is_some() {
             ensure!(Instant::now() < deadline, "{} is still in use", self.mount_point.display());
             std::thread::sleep(Duration::from_millis(20));
         }
         Ok(())
     }
 
-    /// Whether a loop device uses the image. The kernel detaches the device when no process uses the file system.
-    fn is_attached(&self) -> Result<bool> {
+    /// The name of the loop device that uses the image. The kernel detaches it when no process uses the file system.
+    fn loop_device(&self) -> Result<Option<String>> {
         for entry in fs::read_dir("/sys/block")? {
-            let backing = entry?.path().join("loop/backing_file");
+            let entry = entry?;
+            let backing = entry.path().join("loop/backing_file");
             if fs::read_to_string(backing).is_ok_and(|file| Path::new(file.trim()) == self.image) {
-                return Ok(true);
+                return Ok(Some(entry.file_name().to_string_lossy().into_owned()));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Unmounts the volume and mounts it again from the image. Fails if a process keeps files open for too long.
@@ -149,6 +198,17 @@ impl Volume {
         let status = Command::new("e2fsck").args(["-fy"]).arg(&self.image).output()?.status;
         ensure!(status.code().is_some_and(|code| code <= 1), "e2fsck: {status}");
         self.mount()
+    }
+}
+
+pub struct Limited {
+    /// Its major and minor number.
+    device: String,
+}
+
+impl Drop for Limited {
+    fn drop(&mut self) {
+        let _ = fs::write(THROTTLE, format!("{} 0", self.device));
     }
 }
 

@@ -311,6 +311,7 @@ impl World {
             seen: seen.unwrap_or(renewals),
             acknowledged,
             support: None,
+            grace: None,
             at: None,
         }))
     }

@@ -75,6 +75,7 @@ impl Sim {
         self.let_outsiders_act();
         self.begin_lasting_faults();
         self.begin_gray_faults();
+        self.begin_workload_faults();
         if self.datagrams.is_some() && self.chance.once_in(150) {
             let fault = match self.chance.between(0, 4) {
                 0 | 1 => Fault::BlockedUdp,

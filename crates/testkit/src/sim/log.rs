@@ -65,7 +65,7 @@ impl Sim {
         let mut proposal = Proposal {
             command,
             from: from.clone(),
-            commit_at: self.now + self.steps(0, 2),
+            commit_at: (self.now + self.steps(0, 2)).max(self.log_is_written_at()),
             task: task.map(|(task, limit)| (task, self.now + limit)),
             fate: Fate::Arrives,
         };
@@ -104,6 +104,13 @@ impl Sim {
         let now = self.now;
         for mut proposal in std::mem::take(&mut self.proposals) {
             if now < proposal.commit_at {
+                // The proposer stops waiting, but the entry remains in the queue of the disks.
+                let is_late = |(_, until): &mut (TaskId, BootInstant)| now >= *until;
+                if let Some((task, _)) = proposal.task.take_if(is_late)
+                    && let Some(machine) = self.machines.get_mut(&proposal.from)
+                {
+                    machine.answer(now, task, Err(Diagnostic("the result is unknown".into())));
+                }
                 self.proposals.push(proposal);
                 continue;
             }
@@ -213,7 +220,11 @@ impl Sim {
         let late = self.goes_wrong(3);
         let (now, last) = (self.now, self.next_index() - 1);
         let Some(machine) = self.machines.get_mut(name) else { return };
-        if machine.connected(now) && now >= machine.receives_nothing_until && !late {
+        if machine.connected(now)
+            && now >= machine.receives_nothing_until
+            && now >= machine.busy_until
+            && !late
+        {
             machine.applied = last;
         }
         let applied = machine.applied;

@@ -24,6 +24,7 @@ pub(crate) mod script;
 mod sites;
 pub mod standby_cluster;
 pub mod trial;
+pub mod workload;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -120,6 +121,7 @@ pub struct Sim {
     evidence: checks::evidence::Evidence,
     lasting: lasting::Lasting,
     has_gray_faults: bool,
+    workload: workload::Workload,
     donors: machine::fetch::Donors,
     outsiders: people::outsiders::Outsiders,
     /// `None` unless the membership changes. All machines vote then.
@@ -180,6 +182,7 @@ impl Sim {
             evidence: checks::evidence::Evidence::default(),
             lasting: lasting::Lasting::default(),
             has_gray_faults: false,
+            workload: workload::Workload::default(),
             donors: machine::fetch::Donors::default(),
             outsiders: people::outsiders::Outsiders::for_seed(seed),
             group: None,
@@ -315,6 +318,7 @@ impl Sim {
         if self.faults_active && self.chance.source == Source::Random {
             self.fault();
         }
+        self.run_workload();
         self.continue_recovery();
         self.run_strays();
         self.tidy_after_upgrades();
@@ -412,6 +416,7 @@ impl Sim {
             machine.server = None;
             machine.guard.lease.reset();
             machine.guard.support.forget_terms();
+            machine.guard.grace.forget_terms();
             machine.guard.incarnation = new_incarnation;
             machine.tell(now, HostEvent::DeadlineFired { new_incarnation });
             self.record(format!("{name}: the guard killed PostgreSQL at the deadline"));
@@ -476,6 +481,7 @@ impl Sim {
         let Some(server) = machine.server.as_mut() else { return };
         server.streaming = streams
             && server.files.upstream.as_ref().is_some_and(|one| one.source != WalSource::Archive);
+        machine.disk.is_inconsistent &= !streams;
         if let Some(wal) = new.filter(|_| !lag) {
             machine.disk.wal = wal;
         }

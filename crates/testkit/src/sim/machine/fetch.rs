@@ -36,7 +36,10 @@ impl Sim {
             return Err(refused("the donor is unavailable"));
         }
         let mut wal = donor.disk.wal.clone();
-        if !wal.holds(fetch.to.timeline, fetch.to.lsn) || wal.system != own.disk.wal.system {
+        if !wal.holds(fetch.to.timeline, fetch.to.lsn)
+            || wal.system != own.disk.wal.system
+            || donor.disk.is_inconsistent
+        {
             return Err(refused("the donor lacks this WAL"));
         }
         let mut end = fetch.to;
@@ -127,6 +130,7 @@ impl Sim {
             let other = &self.machines[*name].disk.wal;
             self.reach_of(name).is_some()
                 && wal.is_prefix_of(other)
+                && !self.machines[*name].disk.is_inconsistent
                 && before.timelines.last_on_chain(other.end, &other.history) == Some(other.end)
                 && self.evidence.timeline_lost_with(wal, other).is_some()
         });

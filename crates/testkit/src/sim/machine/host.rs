@@ -39,6 +39,8 @@ pub(crate) struct Disk {
     pub shut_down: bool,
     /// The last server was not in recovery.
     pub was_writable: bool,
+    /// It was rewound, and needs more WAL from the source of that rewind.
+    pub is_inconsistent: bool,
     /// No server can start with this data.
     pub damaged: bool,
     pub identity: Identity,
@@ -150,6 +152,7 @@ pub(crate) struct Guard {
     pub incarnation: Incarnation,
     pub lease: Lease,
     pub support: howdah_guard::support::Support,
+    pub grace: howdah_guard::grace::Grace,
     /// It answers no request until this time.
     pub hangs_until: BootInstant,
     /// It is of a version whose messages the agent does not support.
@@ -178,6 +181,7 @@ impl Guard {
         self.lease.disarm(epoch, renewals, reading(now))?;
         if lease_lost {
             self.support.forget_terms();
+            self.grace.forget_terms();
         } else {
             self.support.relax(epoch, renewals);
         }
@@ -294,6 +298,8 @@ pub(crate) struct Machine {
     pub checkpoints_until: BootInstant,
     /// It receives no datagrams until this time, but the others receive its own.
     pub deaf_until: BootInstant,
+    /// Its disk works through a queue until this time.
+    pub busy_until: BootInstant,
 }
 
 impl Machine {
@@ -431,6 +437,7 @@ impl Machine {
             system_identifier,
             disk_end: stopped.then_some(self.disk.wal.end),
             history: if stopped { self.disk.wal.history.clone() } else { Vec::new() },
+            wal_segment_bytes: 16 << 20,
             can_rewind: true,
             was_writable: self.disk.was_writable,
             is_provisional: false,
@@ -453,6 +460,7 @@ impl Machine {
             has_remote_apply: false,
             replayed_by: BTreeMap::new(),
             stalled: server.stalled,
+            lacks_room: false,
             is_busy_replaying: false,
             lacks_tablespace: false,
             has_unloaded_slot: server.has_unloaded_slot,
@@ -492,9 +500,15 @@ impl Machine {
         agent.inbox.push((now, HostEvent::Probed(probe)));
         if let Some(CheckOrder { pid, .. }) = agent.member.check_order() {
             let result = server.check(now < self.sessions_blocked_until);
-            agent
-                .inbox
-                .push((now, HostEvent::Checked(ClientCheck { pid, started_at: now, result })));
+            agent.inbox.push((
+                now,
+                HostEvent::Checked(ClientCheck {
+                    pid,
+                    started_at: now,
+                    result,
+                    commits_complete: false,
+                }),
+            ));
         }
     }
 

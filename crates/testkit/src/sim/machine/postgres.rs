@@ -25,6 +25,8 @@ impl Sim {
     }
 
     pub(crate) fn start(&mut self, name: &MemberName, start: &Start) -> Result {
+        let has_source =
+            start.upstream.as_ref().is_some_and(|from| self.serves(&from.leader, name).is_ok());
         let libraries = self.libraries_for(name).cloned();
         let (now, off) = (self.now, !self.state.may_be_synchronous());
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
@@ -39,6 +41,9 @@ impl Sim {
         if now < machine.unmounted_until {
             self.fail(format!("{name} starts PostgreSQL without its tablespace"));
             return Ok(Answer::Done);
+        }
+        if machine.disk.is_inconsistent && !has_source {
+            return Err(refused("PostgreSQL has made no progress"));
         }
         let lease = &mut machine.guard.lease;
         if let Some(epoch) = start.primary_epoch {
@@ -128,8 +133,12 @@ impl Sim {
             }
             self.fail(format!("{name} is rewound to {fork}, which {source} does not have"));
         }
+        // pg_rewind also copies the WAL of its source, which the next leader may lack.
+        let copies_wal = self.workload.is_realistic();
+        let wal = if copies_wal { self.machines[source].disk.wal.clone() } else { wal };
         if let Some(machine) = self.machines.get_mut(name) {
             machine.disk.wal = wal;
+            machine.disk.is_inconsistent = copies_wal;
             (machine.disk.incomplete, machine.disk.shut_down) = (false, false);
         }
         Ok(Answer::Done)
@@ -166,7 +175,7 @@ impl Sim {
             return Err(refused("no copy"));
         };
         let (had_data, is_other) = (disk.system.is_some(), disk.wal.writer != wal.writer);
-        (disk.system, disk.wal) = (Some(SYSTEM), wal);
+        (disk.system, disk.wal, disk.is_inconsistent) = (Some(SYSTEM), wal, false);
         (disk.incomplete, disk.shut_down, disk.damaged, disk.is_clean) =
             (false, false, false, false);
         if had_data && keep_old {

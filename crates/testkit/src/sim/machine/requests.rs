@@ -25,6 +25,8 @@ fn requirements(request: &HostRequest) -> (u64, u64, bool) {
     match request {
         HostRequest::Arm(_)
         | HostRequest::Enforce { .. }
+        | HostRequest::Grace(_)
+        | HostRequest::EndGrace { .. }
         | HostRequest::Disarm { .. }
         | HostRequest::FindServer => (0, 0, true),
         HostRequest::FindMissingWal => (0, 1, true),
@@ -100,7 +102,11 @@ impl Sim {
 
     fn begin_request(&mut self, name: &MemberName, task: TaskId, request: HostRequest) {
         let now = self.now;
-        let (least, most, _) = requirements(&request);
+        let (least, most, _) = match request {
+            // Much data has changed.
+            HostRequest::Rewind { .. } if self.workload.is_realistic() => (100, 200, false),
+            _ => requirements(&request),
+        };
         let mut due = now + self.steps(least, most) + self.lasting.delay_of(&request);
         let Some(machine) = self.machines.get_mut(name) else { return };
         // The files change at once, but the server reads them only when the request is carried out.
@@ -200,6 +206,7 @@ impl Sim {
         }
         if let Some(machine) = self.machines.get_mut(name) {
             machine.agent = None;
+            machine.guard.grace.configure(None);
         }
     }
 
@@ -217,6 +224,7 @@ impl Sim {
         let now = self.now;
         let delay = self.steps(0, 2);
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
+        let pid = machine.server.as_ref().map(|server| server.pid);
         match &running.request {
             HostRequest::Save(_) if now < machine.full_until => return Err(refused("disk full")),
             HostRequest::Save(identity) => {
@@ -225,17 +233,12 @@ impl Sim {
                     self.fail(format!("{name} reduces its promise"));
                 }
             }
-            HostRequest::Arm(arming) => return arm(machine, arming, now),
-            HostRequest::Enforce { epoch, seen, terms } => {
-                machine.guard.enforce(*epoch, *seen, terms, now).map_err(refused)?
-            }
-            HostRequest::Disarm { epoch, renewals, lease_lost } => {
-                machine.guard.disarm(*epoch, *renewals, *lease_lost, now).map_err(refused)?;
-            }
-            HostRequest::FindServer => {
-                let pid = machine.server.as_ref().map(|server| server.pid);
-                return Ok(Answer::Server(pid));
-            }
+            request @ (HostRequest::Arm(_)
+            | HostRequest::Enforce { .. }
+            | HostRequest::Grace(_)
+            | HostRequest::EndGrace { .. }
+            | HostRequest::Disarm { .. }) => return ask_guard(machine, request, now),
+            HostRequest::FindServer => return Ok(Answer::Server(pid)),
             HostRequest::ShutDown { .. } if cannot_shut_down(machine) => {
                 return Ok(Answer::StillRunning);
             }
@@ -243,7 +246,7 @@ impl Sim {
             HostRequest::Kill => machine.end_server(now, delay),
             HostRequest::FindEnd => return Ok(answer_with_end(machine)),
             HostRequest::ReadHistory(_) => return Ok(history_of(machine)),
-            HostRequest::FindMissingWal => return Ok(Answer::MissingWal(None)),
+            HostRequest::FindMissingWal => return Ok(missing_wal(machine)),
             HostRequest::Inspect { .. } => return Ok(Answer::Data(machine.data(now))),
             HostRequest::Start(start) => return self.start(name, start),
             HostRequest::Promote { epoch, timeline, .. } => {
@@ -256,6 +259,9 @@ impl Sim {
                 return Ok(self.server_status(name));
             }
             HostRequest::Initdb => initdb(machine),
+            HostRequest::PrepareRewind { .. } if machine.disk.is_inconsistent => {
+                return Err(refused("PostgreSQL has made no progress"));
+            }
             HostRequest::PrepareRewind { epoch, .. } => {
                 machine.rewinds_in = *epoch;
                 machine.end_server(now, delay);
@@ -392,6 +398,38 @@ fn history_of(machine: &Machine) -> Answer {
 pub(crate) fn answer_with_end(machine: &Machine) -> Answer {
     let wal = &machine.disk.wal;
     Answer::End { position: wal.end, history: wal.history.clone() }
+}
+
+fn missing_wal(machine: &Machine) -> Answer {
+    Answer::MissingWal(machine.disk.is_inconsistent.then_some(machine.disk.wal.end.lsn))
+}
+
+fn ask_guard(
+    machine: &mut Machine,
+    request: &HostRequest,
+    now: howdah_core::BootInstant,
+) -> Result {
+    match request {
+        HostRequest::Arm(arming) => return arm(machine, arming, now),
+        HostRequest::Enforce { epoch, seen, terms } => {
+            machine.guard.enforce(*epoch, *seen, terms, now).map_err(refused)?
+        }
+        HostRequest::Grace(terms) => {
+            let guard = &mut machine.guard;
+            guard
+                .grace
+                .set_terms(terms.clone(), &mut guard.lease, reading(now))
+                .map_err(refused)?;
+        }
+        HostRequest::EndGrace { epoch, renewals } => {
+            machine.guard.grace.end(*epoch, *renewals, now).map_err(refused)?
+        }
+        HostRequest::Disarm { epoch, renewals, lease_lost } => {
+            machine.guard.disarm(*epoch, *renewals, *lease_lost, now).map_err(refused)?;
+        }
+        other => unreachable!("{other:?} is not for the guard"),
+    }
+    Ok(Answer::Done)
 }
 
 fn arm(machine: &mut Machine, arming: &Arming, now: howdah_core::BootInstant) -> Result {

@@ -4,22 +4,28 @@
 use std::time::Duration;
 
 use howdah_core::cluster::command::RecordVoters;
+use howdah_core::cluster::rules::election::support::SupportReport;
 use howdah_core::member::host::HostEvent;
 use howdah_core::procedure::{AskGuard, Withdrawal};
-use howdah_core::{BootInstant, Command, Incarnation, MemberName, WallTime};
+use howdah_core::{BootInstant, Command, Incarnation, MemberName, NodeId, WallTime};
+use howdah_guard::grace::Overload;
 use howdah_guard::support::Pace;
+use howdah_guard::support::datagram::Kind;
 use howdah_guard::support::promise::Beat;
 
+use super::host::reading;
 use super::procedures::{Runners, Running, Simulated};
 use crate::sim::Sim;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Datagram {
     from: MemberName,
+    /// That of the sender.
+    node: NodeId,
     to: MemberName,
     arrives: BootInstant,
     beat: Beat,
-    answered_by: Option<Incarnation>,
+    kind: Kind,
 }
 
 impl Simulated for Withdrawal {
@@ -77,19 +83,19 @@ impl Sim {
         }
     }
 
-    fn send_datagram(
-        &mut self,
-        from: &MemberName,
-        to: MemberName,
-        beat: Beat,
-        answered_by: Option<Incarnation>,
-    ) {
+    fn send_datagram(&mut self, from: &MemberName, to: MemberName, beat: Beat, kind: Kind) {
         let sender = &self.machines[from];
         let is_deaf = self.now < sender.deaf_until && !sender.is_outside && !sender.is_apart;
         let is_lost = sender.loses_datagrams(self.now) && !is_deaf || self.goes_wrong(8);
         let delay = if self.goes_wrong(20) { self.steps(1, 30) } else { Duration::ZERO };
-        let datagram =
-            Datagram { from: from.clone(), to, arrives: self.now + delay, beat, answered_by };
+        let datagram = Datagram {
+            from: from.clone(),
+            node: self.node_of(from).unwrap_or_default(),
+            to,
+            arrives: self.now + delay,
+            beat,
+            kind,
+        };
         if !is_lost {
             self.receive_datagram(datagram);
         }
@@ -97,21 +103,31 @@ impl Sim {
 
     fn receive_datagram(&mut self, datagram: Datagram) {
         let now = self.now;
+        let node = datagram.node;
         let Some(machine) = self.machines.get_mut(&datagram.to) else { return };
         let guard_exists = machine.guard.incarnation != Incarnation(0);
         if guard_exists && (now < datagram.arrives || !machine.guard_runs(now)) {
             return self.datagrams.get_or_insert_default().push(datagram);
         }
-        let Datagram { from, to, beat, answered_by, .. } = datagram;
+        let Datagram { from, to, beat, kind, .. } = datagram;
         if machine.loses_datagrams(now) || !guard_exists {
             return;
         }
+        let is_overloaded = now < machine.busy_until;
         let guard = &mut machine.guard;
-        if let Some(incarnation) = answered_by {
-            guard.support.receive_answer(&from, incarnation, &beat, now);
-        } else if guard.support.receive_beat(&beat, now) {
-            let incarnation = guard.incarnation;
-            self.send_datagram(&to, from, beat, Some(incarnation));
+        let by = guard.incarnation;
+        match kind {
+            Kind::Answer(by) => guard.support.receive_answer(&from, by, &beat, now),
+            Kind::Beat if guard.support.receive_beat(&beat, now) => {
+                self.send_datagram(&to, from, beat, Kind::Answer(by))
+            }
+            Kind::GraceBeat if guard.grace.receive_beat(&beat, now) => {
+                self.send_datagram(&to, from, beat, Kind::GraceAnswer { is_overloaded });
+            }
+            Kind::Beat | Kind::GraceBeat => {}
+            Kind::GraceAnswer { is_overloaded } => {
+                guard.grace.receive_answer(node, beat, is_overloaded, now);
+            }
         }
     }
 
@@ -119,12 +135,15 @@ impl Sim {
     fn tick_guard(&mut self, name: &MemberName) -> Option<()> {
         let (now, guard) = (self.now, &mut self.machines.get_mut(name)?.guard);
         for (to, beat) in guard.support.tick(guard.lease.armed(), now) {
-            self.send_datagram(name, to, beat, None);
+            self.send_datagram(name, to, beat, Kind::Beat);
         }
+        self.ask_for_grace(name);
         let machine = self.machines.get_mut(name)?;
         let primary = machine.server.as_ref().and_then(|server| server.primary_epoch);
         let change = machine.guard.support.update_suspension(primary, now);
-        let report = machine.guard.support.report(machine.guard.lease.armed(), now);
+        let guard = &machine.guard;
+        let grace = Some(guard.grace.report(&guard.lease));
+        let report = SupportReport { grace, ..guard.support.report(guard.lease.armed(), now) };
         if let Some(agent) = machine.agent.as_mut().filter(|agent| agent.support != report) {
             agent.support = report.clone();
             agent.inbox.push((now, HostEvent::Support(report)));
@@ -136,12 +155,31 @@ impl Sim {
         Some(())
     }
 
+    fn ask_for_grace(&mut self, name: &MemberName) -> Option<()> {
+        let (now, state) = (self.now, self.applied_by(name)?.clone());
+        let machine = self.machines.get_mut(name)?;
+        let overload =
+            Overload { has_busy_disk: now < machine.busy_until, has_starved_agent: false };
+        if let Some(beat) = machine.guard.grace.tick(&machine.guard.lease, || overload, now) {
+            for to in state.grace_receivers(name) {
+                self.send_datagram(name, to.clone(), beat, Kind::GraceBeat);
+            }
+        }
+        let guard = &mut self.machines.get_mut(name)?.guard;
+        let is_first = guard.lease.armed() == guard.lease.renewed();
+        if guard.grace.postpone(&mut guard.lease, reading(now)) && is_first {
+            self.note_situation(name, "it gets grace");
+        }
+        Some(())
+    }
+
     /// The agent tells its guard where to send beats.
     fn configure_guard(&mut self, name: &MemberName) -> Option<()> {
         let state = self.applied_by(name)?.clone();
         let machine = self.machines.get_mut(name).filter(|machine| machine.agent.is_some())?;
         let peers = state.beat_receivers(name).cloned().collect();
         machine.guard.support.configure(state.needs_beats(), Pace::of(&state), peers);
+        machine.guard.grace.configure(state.knows_grace().then(|| state.settings.ttl()));
         Some(())
     }
 }

@@ -1,6 +1,7 @@
 //! What people do to machines behind Howdah's back, in the runs with an odd seed: they restore snapshots, bring in
 //! other data, and lose a leader for good. An election may then need an operator.
 
+use crate::sim::Exception;
 use std::time::Duration;
 
 use howdah_core::cluster::activity::job::Job;
@@ -146,8 +147,11 @@ impl Sim {
         let may_be_alone = self.state.sync.record().is_none() || self.restores.are_random;
         let lacks_ballots =
             self.outsiders.has_lost_leader && (may_be_alone || self.needs(&MemberName::default()));
-        let is_blocked =
-            (self.outsiders.has_rolled_back || lacks_ballots) && self.state.election.is_some();
+        // A restore can fail after it has replaced the leader's data, while a synchronous standby is lost, too.
+        let is_unproven =
+            self.restores.are_random && self.report.exception == Some(Exception::CommitsUnproven);
+        let is_blocked = (self.outsiders.has_rolled_back || lacks_ballots || is_unproven)
+            && self.state.election.is_some();
         let since = self.outsiders.blocked_since.unwrap_or(self.now);
         self.outsiders.blocked_since = is_blocked.then_some(since);
         if !is_blocked || self.now.since(since) < PATIENCE {
