@@ -1,5 +1,6 @@
 //! Measures for how long each gray fault of the leader stops the writes: `make long RUN=gray`.
 //!
+//! With `AFTER_FAILOVER=1`, each fault meets the leader that the previous one has left, so that rule B1 applies.
 //! `FAULTS` selects the faults whose names contain its text. With `AGAINST=patroni`, Patroni gets some of the faults instead,
 //! each in a new cluster. The exit code is 1 if a row is lost, or if Howdah's writes pause for longer than 30 s.
 
@@ -15,8 +16,6 @@ use howdah_tests::{Cluster, Options};
 use nix::sys::signal::Signal;
 
 const LIMIT: Duration = Duration::from_secs(30);
-/// A new leader that fails sooner waits longer, because the last failover seems not to have helped.
-const SERVICE: Duration = Duration::from_secs(30);
 /// Three times Patroni's `ttl`.
 const PATRONI_LIMIT: Duration = Duration::from_secs(90);
 const FOR_PATRONI: [Gray; 7] = [
@@ -38,12 +37,17 @@ async fn measure_howdah(faults: &[Gray]) -> Result<()> {
     let proxies = cluster.members.iter().map(|member| (member.host.clone(), member.write_port));
     let clients = Clients::start(proxies.collect())?;
     let (mut longest, mut last_epoch) = (Duration::ZERO, cluster.status().await?.epoch);
+    let keeps_new_leader = std::env::var_os("AFTER_FAILOVER").is_some();
     for fault in faults {
         cluster.settle_quietly().await?;
-        let (leader, epoch) = (supported_leader(&cluster).await?, cluster.status().await?.epoch);
-        if std::mem::replace(&mut last_epoch, epoch) != epoch {
-            tokio::time::sleep(SERVICE).await;
+        if cluster.status().await?.epoch != last_epoch && !keeps_new_leader {
+            // A leader that a failover has chosen restarts its server in place.
+            let next =
+                &cluster.members[(supported_leader(&cluster).await? + 1) % cluster.members.len()];
+            cluster.switchover(&next.name).await?;
+            last_epoch = cluster.status_of(cluster.settle_quietly().await?).await?.epoch;
         }
+        let leader = supported_leader(&cluster).await?;
         let pause = fault.check(&mut cluster, &volumes, leader, &clients).await?;
         let primary = &cluster.members[cluster.settle_quietly().await?];
         let rows = clients.check_rows(|sql| primary.psql(sql))?;
