@@ -111,9 +111,11 @@ async fn fill(context: &Context, is_primary: bool) -> Result<bool, RequestError>
                 reserve.fill(spare_bytes).map_err(|why| RequestError::Failed(why.to_string()))?;
             }
         }
-        Ok(reserves.iter().any(is_full))
+        Ok::<_, RequestError>((reserves.iter().any(is_full), reserves.iter().any(is_used)))
     });
-    filling.await?
+    let (is_full, is_used) = filling.await??;
+    context.postgres.probes.note_use_of_reserve(is_used);
+    Ok(is_full)
 }
 
 /// Removes archived WAL from a full volume. With `may_release`, PostgreSQL also gets the reserve of such a volume. Returns
@@ -173,6 +175,11 @@ fn remove_archived_wal(
 async fn request_checkpoint(context: &Context) -> Result<(), RequestError> {
     let session = context.postgres.sessions.session(LOGIN_LIMIT).await?;
     Ok(Box::pin(session.checkpoint_if_allowed(CHECKPOINT_LIMIT)).await?)
+}
+
+/// A volume that was always too small for its reserve has no such file.
+fn is_used(reserve: &Reserve) -> bool {
+    reserve.file.exists() && reserve.held_bytes() < SMALL_BYTES
 }
 
 fn is_full(reserve: &Reserve) -> bool {

@@ -36,6 +36,8 @@ impl Member {
             unknown_origin: !self.has_known_origin(),
             restarted: !self.evidence.has_caught_up,
             lacks_slot: self.server().is_some_and(|server| server.lacks_slot),
+            lacks_room: self.state.feature_level >= crate::level::V0_7_0
+                && self.server().is_some_and(|server| server.lacks_room),
             backlog: self.server().map_or(0, |server| {
                 backlog_steps(
                     server.received.bytes_since(server.replayed),

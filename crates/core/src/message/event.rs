@@ -281,6 +281,7 @@ impl Choice {
             ChosenBy::OnlyEligible => format!("only {winner} could take over"),
             ChosenBy::Position => format!("{winner} had the most WAL"),
             ChosenBy::Operator { .. } => format!("an operator chose {winner}"),
+            ChosenBy::Room { .. } => format!("{winner} had room on its volumes"),
             ChosenBy::Replay { .. } => format!("{winner} had the least WAL to replay"),
             ChosenBy::Priority { equals } => {
                 format!(

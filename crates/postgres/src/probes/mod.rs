@@ -83,6 +83,8 @@ pub(super) struct State {
     blocked_since: Mutex<Option<BootInstant>>,
     wal_clock: Mutex<WalClock>,
     pub probe_often: AtomicBool,
+    /// PostgreSQL has got a reserve, which it would have to give back as the primary.
+    uses_reserve: AtomicBool,
     /// Wakes `watch_disk` after a failed probe.
     pub read_disk_now: Notify,
     /// The server that `watch_clients` checks.
@@ -369,7 +371,14 @@ impl Probes {
         }
     }
 
+    pub fn note_use_of_reserve(&self, is_used: bool) {
+        self.state.uses_reserve.store(is_used, Ordering::Relaxed);
+    }
+
     fn lacks_room(&self) -> bool {
+        if self.state.uses_reserve.load(Ordering::Relaxed) {
+            return true;
+        }
         let volumes = [Detector::DataVolume, Detector::WalVolume];
         let mut problems =
             volumes.into_iter().filter_map(|volume| self.context.problems.get(volume));

@@ -333,6 +333,7 @@ impl World {
             other_collation: args.text("collation") == Some("other"),
             lacks_extension: args.text("extension") == Some("missing"),
             unfit: Unfit::ALL.into_iter().find(|kind| args.text("unfit") == Some(kind.tag())),
+            lacks_room: args.text("room") == Some("no"),
             lacks_slot: args.text("slot") == Some("missing"),
             written_to: None,
             backlog: args.number("backlog")?.unwrap_or(0),

@@ -202,7 +202,7 @@ fn election(reason: OpenReason, choice: Choice) -> String {
         ChosenBy::Operator { equals } => {
             format!("an operator prefers it among the {equals} that reach {at}")
         }
-        ChosenBy::Priority { equals } | ChosenBy::Replay { equals } => {
+        ChosenBy::Priority { equals } | ChosenBy::Replay { equals } | ChosenBy::Room { equals } => {
             format!("first by priority and name among the {equals} that reach {at}")
         }
     };

@@ -131,6 +131,9 @@ pub struct Ballot {
     /// The member has no copy of a permanent logical slot. Among equals, it comes last.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_slot: bool,
+    /// A volume of the member is nearly full. Among equals, it comes last, whatever its priority.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_room: bool,
     /// After a promotion by hand: the end of the WAL that `position` leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written_to: Option<Lsn>,

@@ -315,6 +315,9 @@ fn choice(state: &ClusterState, election: &Election, count: &Count, winner: &Mem
     if election.preferred.as_ref() == Some(winner) {
         return chosen(ChosenBy::Operator { equals });
     }
+    if !own.lacks_room && with_same_wal.iter().any(|other| other.lacks_room) {
+        return chosen(ChosenBy::Room { equals });
+    }
     let is_only_slower = |other: &&Ballot| {
         other.priority == own.priority
             && other.lacks_slot == own.lacks_slot

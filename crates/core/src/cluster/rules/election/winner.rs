@@ -30,6 +30,8 @@ struct Rank<'a> {
     is_not_given_up: bool,
     /// False with the tag `nofailover`, which only a recovery overrules.
     may_fail_over: bool,
+    /// A leader without room would have to hand over again.
+    has_room: bool,
     priority: i32,
     /// The member has the copies of the permanent slots, so their consumers can continue.
     has_slots: bool,
@@ -81,6 +83,7 @@ impl Tally<'_> {
                 .members
                 .get(name)
                 .is_none_or(|member| !member.tags.nofailover),
+            has_room: !ballot.lacks_room,
             priority: verdict.priority,
             has_slots: !ballot.lacks_slot,
             backlog: Reverse(ballot.backlog),
@@ -139,6 +142,7 @@ impl Tally<'_> {
             ballot.backlog.saturating_add(BACKLOG_WORTH_A_REWIND) <= slow.backlog
                 && ballot.priority >= slow.priority
                 && (slow.lacks_slot || !ballot.lacks_slot)
+                && (slow.lacks_room || !ballot.lacks_room)
                 && former.as_ref() != Some(&verdict.member)
         };
         self.eligible()

@@ -364,6 +364,8 @@ pub enum ChosenBy {
     Priority { equals: usize },
     /// Less WAL to replay than another of the `equals` members that have all of the winner's WAL.
     Replay { equals: usize },
+    /// Another of the `equals` members with the same WAL has a volume that is nearly full.
+    Room { equals: usize },
 }
 
 /// Why a leader released its lease.
