@@ -226,6 +226,7 @@ fn local(draw: &mut Draw<'_>, situation: &Situation) -> LocalView {
         }),
         unproven_restart: None,
         stayed: None,
+        all_full_at: None,
         failed_rewinds: 0,
         has_restarted_for_wal: false,
         checked_since: draw.flag().then(|| instant(draw)),

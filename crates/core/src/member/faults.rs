@@ -1,7 +1,7 @@
 //! What a leader remembers of its own faults, for rules B1 and B2 in docs/protocol.md.
 
 use super::Member;
-use super::decide::{is_budget_spent, is_fragile};
+use super::decide::{has_room_elsewhere, is_budget_spent, is_fragile};
 use crate::cluster::ClusterState;
 use crate::cluster::activity::job::Job;
 use crate::ids::{BootInstant, Epoch};
@@ -14,6 +14,8 @@ pub(super) struct Faults {
     last: Option<BootInstant>,
     /// See `LocalView::stayed`.
     pub stayed: Option<(Epoch, BootInstant)>,
+    /// See `LocalView::all_full_at`.
+    pub all_full_at: Option<BootInstant>,
     /// See `LocalView::unproven_restart`.
     pub unproven_restart: Option<BootInstant>,
 }
@@ -45,6 +47,9 @@ impl Member {
             || self.postgres.may_write() && (hangs || self.stops_clients().is_some());
         if is_down {
             self.faults.last = Some(self.now);
+        }
+        if self.cannot_serve().is_some() && !has_room_elsewhere(&self.view(state)) {
+            self.faults.all_full_at = Some(self.now);
         }
         if (is_down || self.cannot_serve().is_some()) && is_budget_spent(&self.view(state), record)
         {

@@ -68,6 +68,7 @@ impl Member {
             standby_fit_since: self.heard.standby_is_fit,
             unproven_restart: self.faults.unproven_restart,
             stayed: self.faults.stayed,
+            all_full_at: self.faults.all_full_at,
             ..view
         }
     }

@@ -144,6 +144,8 @@ pub struct LocalView {
     pub unproven_restart: Option<BootInstant>,
     /// When this leader last had a fault for which no failover was left in the budget, and in which epoch.
     pub stayed: Option<(Epoch, BootInstant)>,
+    /// When this leader last saw that no member which could take over has room.
+    pub all_full_at: Option<BootInstant>,
     /// How often a rewind has failed in this epoch, for causes other than its source.
     pub failed_rewinds: u32,
     /// The standby was restarted in this epoch, because the leader's WAL did not fit.

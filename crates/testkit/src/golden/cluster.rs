@@ -200,6 +200,7 @@ fn command(
         "freeze" | "thaw" => sim.set_stalled(&member, name == "freeze"),
         "replay" => sim.set_replay(&member, replay(args)?),
         "data" => sim.set_contents(&member, &contents(args)?),
+        "fill-volume" | "free-volume" => sim.set_room(&member, name == "free-volume"),
         "copy-slot" => sim.copy_slot(&member),
         "tag" => {
             let tags = tags(args);

@@ -164,6 +164,17 @@ impl Sim {
         }
     }
 
+    /// A primary without room fails its checks. A standby still has a reserve.
+    pub(crate) fn set_room(&mut self, name: &MemberName, has_room: bool) {
+        if let Some(server) =
+            self.machines.get_mut(name).and_then(|machine| machine.server.as_mut())
+        {
+            server.lacks_room = !has_room;
+            server.gray = (!has_room && !server.in_recovery)
+                .then_some(howdah_core::member::health::Symptom::VolumeFull);
+        }
+    }
+
     /// The disk loses this many bytes at the end of the WAL.
     pub(crate) fn roll_back(&mut self, name: &MemberName, bytes: u64) {
         if let Some(machine) = self.machines.get_mut(name) {

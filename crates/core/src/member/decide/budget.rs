@@ -33,7 +33,7 @@ pub(crate) fn is_spent(view: &View<'_>, record: &LeaderRecord) -> bool {
 }
 
 /// False if each member that could take over has a volume that is nearly full.
-pub(super) fn has_room_elsewhere(view: &View<'_>) -> bool {
+pub(crate) fn has_room_elsewhere(view: &View<'_>) -> bool {
     let successors = view.state.members.keys().filter(|name| holder::can_replace(view, name, None));
     let mut rooms = successors
         .filter_map(|name| view.recent_peer(name))

@@ -54,7 +54,9 @@ enum Remedy {
 
 /// What a leader does whose checks fail, while a standby could take over (rule B1). A restart gets `patience` to succeed.
 fn remedy(view: &View<'_>, record: &LeaderRecord, failing: &Failing, patience: Duration) -> Remedy {
-    if failing.symptom == Symptom::VolumeFull && !budget::has_room_elsewhere(view) {
+    // After a table was dropped, a standby can be the first to notice the free space.
+    let were_all_full = view.local.all_full_at.is_some_and(|at| view.now.since(at) < patience);
+    if failing.symptom == Symptom::VolumeFull && were_all_full {
         return Remedy::Continue;
     }
     if !budget::keeps_leader(view, record) {

@@ -45,7 +45,7 @@ use crate::member::reason::Reason;
 use crate::member::view::{DataView, Failure, PgView, Stopping, View};
 use crate::safety_rules::safety_rules;
 pub(crate) use bootstrap::newest_ancestors;
-pub(crate) use budget::is_spent as is_budget_spent;
+pub(crate) use budget::{has_room_elsewhere, is_spent as is_budget_spent};
 pub(crate) use repair::is_fragile;
 pub(crate) use source::UPSTREAM_PATIENCE;
 pub(crate) use standby_cluster::upstream as upstream_in_standby_cluster;

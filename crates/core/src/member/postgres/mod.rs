@@ -458,6 +458,7 @@ impl Postgres {
             restarted: self.restarted,
             unproven_restart: None,
             stayed: None,
+            all_full_at: None,
             failed_rewinds: self.copies.failed_rewinds,
             has_restarted_for_wal: self.copies.has_restarted,
             useless_copies: self.copies.useless.clone(),

@@ -82,6 +82,7 @@ pub(crate) struct Server {
     pub files: Files,
     pub streaming: bool,
     pub replay: Replay,
+    pub lacks_room: bool,
     pub report: Option<Report>,
     /// Commits are known to check for synchronous standbys, because a checkpoint has run with the setting.
     pub checks_standbys: bool,
@@ -460,7 +461,7 @@ impl Machine {
             has_remote_apply: false,
             replayed_by: BTreeMap::new(),
             stalled: server.stalled,
-            lacks_room: false,
+            lacks_room: server.lacks_room,
             is_busy_replaying: false,
             lacks_tablespace: false,
             has_unloaded_slot: server.has_unloaded_slot,
