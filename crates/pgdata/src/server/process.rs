@@ -118,8 +118,8 @@ pub fn waits(pid: i32) -> Option<u64> {
     Some(counter(&read(pid, "status")?, WAITS))
 }
 
-/// Whether a postmaster that has not answered within `limit` must not be killed: it has started a process in this time, or
-/// waits for a CPU. Its clients may be unable to write nevertheless, which `client_check` finds out.
+/// Whether a postmaster that has not answered within `limit` must not be killed: it has started a process in this time,
+/// waits for a CPU, or for one request to a disk after the other. Its clients may be unable to write nevertheless, which `client_check` finds out.
 pub async fn is_only_slow(postmaster: i32, limit: Duration) -> bool {
     const OBSERVATION: Duration = Duration::from_millis(100);
     // Children are listed in the order of their start.
@@ -132,10 +132,14 @@ pub async fn is_only_slow(postmaster: i32, limit: Duration) -> bool {
         return true;
     }
     let before = Sample::read(postmaster);
-    let Some(before) = before.filter(|sample| sample.state == State::Runs) else { return false };
-    // A process in an endless loop has this state, too, but it uses the CPU.
+    let Some(before) = before.filter(|sample| sample.state != State::Polls) else { return false };
     tokio::time::sleep(OBSERVATION).await;
-    Sample::read(postmaster).is_some_and(|after| after.ticks <= before.ticks + 1)
+    Sample::read(postmaster).is_some_and(|after| match before.state {
+        // A process in an endless loop has this state, too, but it uses the CPU.
+        State::Runs => after.ticks <= before.ticks + 1,
+        // As while its code is read from the disk again, for lack of memory.
+        _ => after.waits > before.waits,
+    })
 }
 
 #[cfg(test)]

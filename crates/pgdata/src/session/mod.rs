@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use howdah_core::Lsn;
+use howdah_os::time_limit::while_running;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio_postgres::error::SqlState;
@@ -298,7 +299,7 @@ where
     config.options(format!("{PINNED} {more} -c statement_timeout={limit}"));
     // Boxed, because the driver's future is large and would be part of every future that connects.
     let connecting = Box::pin(config.connect(tls));
-    let connected = tokio::time::timeout(timeout, connecting).await;
+    let connected = while_running(timeout, connecting).await;
     let (client, connection) =
         connected.map_err(|_| SessionError::TimedOut(timeout))?.map_err(SessionError::of)?;
     TRANSACTIONS.fetch_add(1, Ordering::Relaxed);
@@ -328,7 +329,7 @@ pub async fn accepts_connections(
         answered.map_err(|why| SessionError::Lost(why.to_string()))?;
         Ok(())
     };
-    let asked = tokio::time::timeout(limit, asked).await;
+    let asked = while_running(limit, std::pin::pin!(asked)).await;
     asked.unwrap_or(Err(SessionError::TimedOut(limit)))
 }
 
@@ -384,7 +385,8 @@ impl Session {
 
     async fn until_timed_out(&self) {
         if self.watched_pid.is_none() {
-            return tokio::time::sleep(self.timeout).await;
+            let _ = while_running(self.timeout, std::future::pending::<()>()).await;
+            return;
         }
         let (_, limit) = tokio::sync::watch::channel(self.timeout);
         Box::pin(stall::until_stalled(self.watched_pid, Some(stall::Limit::Asleep(limit)))).await;

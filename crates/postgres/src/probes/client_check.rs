@@ -358,7 +358,8 @@ impl Probes {
             (Load::read(pid, &wal_dir), excuses::login_waits_for_lock(pid))
         });
         let limit = self.context.timings().check_step;
-        let (load, mut is_locked) = tokio::time::timeout(limit, reading).await.ok()?.ok()?;
+        let (load, mut is_locked) =
+            howdah_os::time_limit::while_running(limit, reading).await.ok()?.ok()?;
         let is_overload = before.is_some_and(|before| load.is_overload(&before));
         memory.load = Some(load);
         if !is_locked

@@ -87,7 +87,7 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
         let (disk, began) = (device(&dir), tokio::time::Instant::now());
         let mut before = disk.and_then(DiskCounters::of);
         let mut write = howdah_os::spawn_blocking(move || touch(&dir));
-        while tokio::time::timeout(WRITE_LIMIT, &mut write).await.is_err() {
+        while howdah_os::time_limit::while_running(WRITE_LIMIT, &mut write).await.is_err() {
             // The write is only queued behind others, as during a bulk load.
             let now = disk.and_then(DiskCounters::of);
             let is_busy =

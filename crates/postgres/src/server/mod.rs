@@ -49,7 +49,7 @@ impl Server {
     pub async fn guard(&self, request: Request, limit: Duration) -> Result<Reply, RequestError> {
         let (sender, reply) = oneshot::channel();
         let id = self.guard.submit(request, move |reply| drop(sender.send(reply)))?;
-        match timeout(limit, reply).await {
+        match howdah_os::time_limit::while_running(limit, reply).await {
             Ok(reply) => Ok(reply.map_err(|_| GuardCallError::Gone)?),
             Err(_) => Err(self.guard.timed_out(id, limit).into()),
         }
