@@ -166,6 +166,18 @@ fn causes_that_follow_the_leader_and_slow_disks_keep_the_promises() {
     }
 }
 
+/// The standby with the most WAL opens the election, but its disk is too busy to apply that.
+#[test]
+fn a_standby_whose_log_is_late_is_awaited() {
+    for seed in [3002, 3455] {
+        let sim = Sim::with(seed, in_mode(Mode::Off, false)).with_support();
+        sim.with_workload_faults()
+            .with_gray_faults()
+            .run()
+            .unwrap_or_else(|trace| panic!("{trace}"));
+    }
+}
+
 fn check_commits(totals: &Totals) {
     if seeds().count() > 100 {
         let acknowledged = totals.acknowledged;

@@ -282,18 +282,22 @@ fn patience(
         return Some(time_to_start);
     }
 
-    // The member does not know of this election yet, or has not read its data, so its status does not show whether it has
-    // more WAL. The wait ends if a status that arrives after the first window does not show this either. A member that does
+    // The member has more WAL than the winner, or its timeline is not recorded, so that the positions cannot be compared.
+    let may_have_more =
+        state.timelines.reach(peer.position, &[]).is_none_or(|reach| Some(reach) > best);
+
+    // The member does not know of this election yet, or has not read its data, so its status does not show all its WAL. The
+    // wait ends if a status that arrives after the first window does not show this either. A member that does
     // not expect to cast a ballot with which it can win is not awaited at all.
     if peer.facts.candidacy? < open.epoch || peer.data.is_none() {
-        return Some(window + peer.age);
+        // Overload can delay a standby's log for as long as it can delay a renewal.
+        let is_late = has_data && may_have_more && !is_former;
+        let overload =
+            if is_late { time_to_start.min(view.timings.longest_grace) } else { Duration::ZERO };
+        return Some(overload.max(window + peer.age));
     }
 
-    let mut patience = None;
-    // The member has more WAL than the winner, or its timeline is not recorded, so that the positions cannot be compared.
-    if state.timelines.reach(peer.position, &[]).is_none_or(|reach| Some(reach) > best) {
-        patience = Some(time_to_start);
-    }
+    let mut patience = may_have_more.then_some(time_to_start);
     // Until its promise is proven, a standby can receive WAL that its status does not show.
     if peer.running && peer.in_recovery && !is_former {
         patience = patience.max(Some(view.timings.long_window));
