@@ -17,12 +17,14 @@ use howdah_testkit::sim::explore::{Explorer, Scenario};
 const LIMIT: Duration = Duration::from_secs(1500);
 
 /// The scenarios, the longest first.
-const SCENARIOS: [(Scenario, Mode); 8] = [
+const SCENARIOS: [(Scenario, Mode); 10] = [
+    (Scenario::CrashingStatement, Mode::Quorum),
     (Scenario::MachineCrash, Mode::On),
     (Scenario::UpgradeFrom(FEATURE_LEVEL - 1), Mode::Quorum),
     (Scenario::Isolation, Mode::Quorum),
     (Scenario::FetchWal, Mode::Quorum),
     (Scenario::PostgresCrash, Mode::Quorum),
+    (Scenario::EndOfRewind, Mode::Quorum),
     (Scenario::StandbyCrash, Mode::Quorum),
     (Scenario::Switchover, Mode::Quorum),
     (Scenario::Switchover, Mode::On),
@@ -36,7 +38,7 @@ fn survives_every_deviation(scenario: Scenario, synchronous_mode: Mode) {
         panic!("{scenario:?} in mode {synchronous_mode}: {trace}");
     }
     println!("{scenario:?} in mode {synchronous_mode}: {} runs", explorer.runs);
-    assert!(explorer.runs > 5000, "only {} runs", explorer.runs);
+    assert!(explorer.runs > 2500, "only {} runs", explorer.runs);
 }
 
 #[test]

@@ -48,6 +48,14 @@ scenarios! {
     recorded_first: Switchover,
     saved_first: MachineCrash,
     no_pending_quorum_change: StandbyCrash,
+    repair_escalates: EndOfRewind,
+}
+
+/// Each of these rules limits the harm that the lack of the other one does.
+#[test]
+fn failover_budget_and_repair_waits() {
+    let rules = SafetyRules { failover_budget: false, repair_waits: false, ..ALL };
+    scenario("failover_budget and repair_waits", rules, Scenario::CrashingStatement);
 }
 
 const CLOCKS: Budget = Budget {

@@ -9,10 +9,13 @@ use std::time::Duration;
 use howdah_core::cluster::command::RequestSwitchover;
 
 use howdah_core::member::Random;
+use howdah_core::member::host::HostRequest;
 use howdah_core::{Command, FEATURE_LEVEL, MemberName, Settings, WallTime};
 
 use super::chance::{Deviation, Source};
 use super::faults::Fault;
+use super::machine::host::Running;
+use super::workload::Cause;
 use super::{STEP, Sim};
 
 /// One of each kind of fault and request; see `Sim::disturb`.
@@ -23,6 +26,8 @@ const SHORT: Duration = Duration::from_secs(5);
 const LONG: Duration = Duration::from_secs(14);
 /// A further deviation occurs within this time.
 const NEXT_WITHIN: Duration = Duration::from_secs(2);
+/// Long enough for several crashes, and for each wait of a repair.
+const CAUSE_LASTS: Duration = Duration::from_secs(45);
 
 /// An event that changes a healthy cluster.
 #[derive(Clone, Copy, Debug)]
@@ -42,10 +47,16 @@ pub enum Scenario {
     /// The standbys have the new version of Howdah. The leader's machine crashes, and returns with it, too, so that the
     /// feature level rises from this one at about the time of the election.
     UpgradeFrom(u32),
+    /// A statement crashes the leader's server, and then each primary, for `CAUSE_LASTS`.
+    CrashingStatement,
+    /// The rewind of a former leader ends, while the third member is behind.
+    EndOfRewind,
 }
 
 impl Scenario {
-    pub const ALL: [Scenario; 8] = [
+    pub const ALL: [Scenario; 10] = [
+        Scenario::CrashingStatement,
+        Scenario::EndOfRewind,
         Scenario::UpgradeFrom(FEATURE_LEVEL - 1),
         Scenario::FetchWal,
         Scenario::SiteSwitchover,
@@ -87,6 +98,18 @@ impl Scenario {
                 sim.run_for(seconds(1))?;
                 sim.install_new_version(&leader);
                 (Fault::MachineCrash, 5, 4, 3)
+            }
+            Scenario::CrashingStatement => {
+                sim.begin_cause(Cause::Crashes, CAUSE_LASTS);
+                (Fault::PostgresCrash, 0, 0, 1)
+            }
+            Scenario::EndOfRewind => {
+                let ends_soon = |running: &Running, now| {
+                    matches!(running.request, HostRequest::Rewind { .. })
+                        && running.due <= now + STEP * 4
+                };
+                sim.run_repair_to(ends_soon)?.ok_or("there was no rewind")?;
+                return Ok(seconds(1));
             }
             Scenario::MachineCrash => (Fault::MachineCrash, 6, 4, 4),
             Scenario::PostgresCrash => (Fault::PostgresCrash, 0, 0, 3),
@@ -151,6 +174,7 @@ impl Explorer {
                     self.deviate(other, NEXT_WITHIN, left - 1)?;
                 } else {
                     self.runs += 1;
+                    other.check_fourth_promise(self.deviations)?;
                     other.recover(if slow { LONG } else { SHORT })?;
                 }
             }
@@ -172,6 +196,9 @@ fn healthy(settings: Settings, scenario: Scenario) -> Result<Sim, String> {
     let level = if let Scenario::UpgradeFrom(level) = scenario { level } else { FEATURE_LEVEL };
     let mut sim = Sim::scripted_at_level(settings, &members, 0, level);
     sim.chance.source = Source::Exploration(Deviation::default());
+    if matches!(scenario, Scenario::CrashingStatement | Scenario::EndOfRewind) {
+        sim = sim.with_workload_faults();
+    }
     sim.run_until_healthy()?;
     if matches!(scenario, Scenario::SiteSwitchover) {
         sim = sim.with_sites(2);
@@ -216,6 +243,15 @@ impl Sim {
         self.faults_active = true;
         self.step();
         self.faults_active = false;
+    }
+
+    /// Lets a cause that follows the leader end. It may change the leader once. Each deviation may cost one member its data, and
+    /// change the leader twice: an operator's switchover also renews the budget.
+    fn check_fourth_promise(&mut self, deviations: u32) -> Result<(), String> {
+        self.chance.source = Source::Exploration(Deviation::default());
+        let epoch = self.state.epoch();
+        self.outlast_cause(deviations as usize)?;
+        self.check_changes_since(epoch, 1 + 2 * u64::from(deviations))
     }
 
     fn recover(&mut self, lasts: Duration) -> Result<(), String> {

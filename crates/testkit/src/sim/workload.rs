@@ -1,13 +1,15 @@
 //! The fourth promise of docs/safety.md: faults that the workload causes, and that therefore follow the leader. After each
 //! burst of them, the leader has changed at most once, the standbys have their data, and the cluster is healthy again.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::member::health::Symptom;
 use howdah_core::member::host::HostRequest;
-use howdah_core::{BootInstant, MemberName};
+use howdah_core::{BootInstant, Epoch, MemberName};
 
 use super::faults::Fault;
+use super::machine::host::Running;
 use super::{RECOVERY_LIMIT, Sim};
 
 /// What the clients do to each primary.
@@ -61,7 +63,8 @@ impl Sim {
     pub(super) fn begin_workload_faults(&mut self) {
         if self.workload.is_realistic && self.chance.once_in(400) {
             let cause = CAUSES[self.chance.index_of(&CAUSES)];
-            self.workload.cause = Some((cause, self.now + self.steps(100, 600)));
+            let lasts = self.steps(100, 600);
+            self.begin_cause(cause, lasts);
         }
     }
 
@@ -126,22 +129,36 @@ impl Sim {
         self.await_repairs().map(|()| self)
     }
 
+    pub(super) fn begin_cause(&mut self, cause: Cause, lasts: Duration) {
+        self.workload.cause = Some((cause, self.now + lasts));
+    }
+
     /// Lets this cause last for some time in a healthy cluster, and checks the promise.
     pub fn burst(&mut self, cause: Cause, lasts: Duration) -> Result<(), String> {
-        let (first_epoch, until) = (self.state.epoch(), self.now + lasts);
-        self.workload.cause = Some((cause, until));
-        while self.now < until {
+        let first_epoch = self.state.epoch();
+        self.begin_cause(cause, lasts);
+        self.outlast_cause(0)?;
+        self.end_gray_faults();
+        self.await_repairs()?;
+        self.check_changes_since(first_epoch, u64::from(cause != Cause::BulkLoad))
+    }
+
+    /// Runs until the present cause ends, if there is one. Other faults explain the copies of this many members.
+    pub(super) fn outlast_cause(&mut self, excused_copies: usize) -> Result<(), String> {
+        let mut copying = BTreeSet::new();
+        while self.workload.cause.is_some_and(|(_, until)| self.now < until) {
             self.checked_step()?;
-            let agents = self.machines.values().filter_map(|machine| machine.agent.as_ref());
-            let mut requests = agents.flat_map(|agent| &agent.requests);
-            if requests.any(|running| matches!(running.request, HostRequest::Copy { .. })) {
+            let is_copy = |running: &Running| matches!(running.request, HostRequest::Copy { .. });
+            copying.extend(self.names.iter().filter(|name| self.runs(name, is_copy)).cloned());
+            if copying.len() > excused_copies {
                 return Err(self.error_report("the workload has cost a standby its data"));
             }
         }
-        self.end_gray_faults();
-        self.await_repairs()?;
-        let permitted = u64::from(cause != Cause::BulkLoad);
-        match self.state.epoch().0 - first_epoch.0 {
+        Ok(())
+    }
+
+    pub(super) fn check_changes_since(&self, epoch: Epoch, permitted: u64) -> Result<(), String> {
+        match self.state.epoch().0 - epoch.0 {
             changes if changes > permitted => {
                 Err(self
                     .error_report(&format!("the workload has changed the leader {changes} times")))
@@ -150,33 +167,45 @@ impl Sim {
         }
     }
 
-    /// Cuts the leader off, so that it must be repaired. When that repair has reached this step, its source gets `fault`, while the
-    /// third member is behind. Returns whether the repair had this step.
+    /// When a repair has reached this step, its source gets `fault`. Returns whether the repair had this step.
     pub fn disturb_repair(&mut self, step: usize, fault: Fault) -> Result<bool, String> {
+        let source = self.run_repair_to(|running, _| REPAIR_STEPS[step](&running.request))?;
+        if let Some(source) = &source {
+            self.fail_source(source, fault, Duration::from_secs(10));
+        }
+        self.await_repairs().map(|()| source.is_some())
+    }
+
+    /// Cuts the leader off, so that it must be repaired, and keeps the third member behind. Returns the source of the repair as
+    /// soon as a request of that repair `is_wanted` at the given time, and `None` if none ever is.
+    pub(super) fn run_repair_to(
+        &mut self,
+        is_wanted: impl Fn(&Running, BootInstant) -> bool,
+    ) -> Result<Option<MemberName>, String> {
         let first = self.writable_member().ok_or("there is no primary")?;
         self.inject(&first, Fault::Isolation, Duration::from_secs(8));
         let limit = self.now + Duration::from_secs(60);
-        let mut is_reached = false;
-        while !is_reached && self.now < limit {
+        while self.now < limit {
             self.checked_step()?;
             let Some(second) = self.writable_member().filter(|name| *name != first) else {
                 continue;
             };
             self.write(10);
-            let others = Vec::from_iter(
-                self.names.iter().filter(|name| ![&first, &second].contains(name)).cloned(),
-            );
-            for name in others {
-                self.machines.get_mut(&name).ok_or("no such member")?.lags_until =
-                    self.now + Duration::from_secs(1);
+            for (name, machine) in &mut self.machines {
+                if ![&first, &second].contains(&name) {
+                    machine.lags_until = self.now + Duration::from_secs(1);
+                }
             }
-            let mut requests = self.machines[&first].agent.iter().flat_map(|agent| &agent.requests);
-            is_reached = requests.any(|running| REPAIR_STEPS[step](&running.request));
-            if is_reached {
-                self.fail_source(&second, fault, Duration::from_secs(10));
+            if self.runs(&first, |running| is_wanted(running, self.now)) {
+                return Ok(Some(second));
             }
         }
-        self.await_repairs().map(|()| is_reached)
+        Ok(None)
+    }
+
+    /// Whether this member's agent is waiting for such a request.
+    fn runs(&self, name: &MemberName, is_wanted: impl Fn(&Running) -> bool) -> bool {
+        self.machines[name].agent.iter().flat_map(|agent| &agent.requests).any(is_wanted)
     }
 
     fn await_repairs(&mut self) -> Result<(), String> {
