@@ -5,8 +5,8 @@
 //! causes a failover only when PostgreSQL cannot continue.
 
 mod archive;
-pub(crate) mod consumers;
-mod damage;
+mod consumers;
+pub(crate) mod damage;
 mod databases;
 mod disabled;
 mod own_settings;

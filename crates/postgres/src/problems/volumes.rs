@@ -1,6 +1,5 @@
 //! Checks the volumes and the data directory.
 
-use nix::unistd::AccessFlags;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -19,7 +18,9 @@ use howdah_pgdata::data::swap::any_kept_data;
 use howdah_pgdata::wal::saved_wal;
 use nix::sys::stat::{futimens, major, minor};
 use nix::sys::time::TimeSpec;
+use nix::unistd::AccessFlags;
 
+use super::consumers::ConsumerWatch;
 use crate::local::LocalPostgres;
 
 /// A volume counts as stalled if a small write takes longer than this, and its disk is not busy with other writes.
@@ -31,7 +32,7 @@ const MIN_FREE: u64 = 64 << 20;
 const MIN_FREE_PERCENT: u64 = 5;
 const MUCH_LOST_WAL_BYTES: u64 = 256 << 20;
 
-pub(super) async fn check(postgres: &LocalPostgres) {
+pub(super) async fn check(postgres: &LocalPostgres, consumers: &mut ConsumerWatch) {
     let data = postgres.data_dir();
     let raft = postgres.context.config.raft.data_dir.clone();
     let major = postgres.install().major;
@@ -42,10 +43,11 @@ pub(super) async fn check(postgres: &LocalPostgres) {
         (VolumeProblems::find(&data, &raft), missing_tablespace(&data, major))
     };
     if let Ok((mut found, missing)) = howdah_os::spawn_blocking(find).await {
-        if let Some(Problem::Volume { state: VolumeState::NearlyFull { largest, .. }, .. }) =
-            &mut found.data
-        {
-            *largest = super::consumers::largest(postgres).await;
+        match &mut found.data {
+            Some(Problem::Volume { state: VolumeState::NearlyFull { largest, .. }, .. }) => {
+                *largest = consumers.largest(postgres).await;
+            }
+            _ => *consumers = ConsumerWatch::default(),
         }
         if let Ok(location) = missing {
             let problem =

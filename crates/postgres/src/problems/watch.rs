@@ -12,6 +12,7 @@ use howdah_pgdata::server::server_log::LogEnd;
 use tokio::time::{sleep_until, timeout_at};
 
 use super::archive::{self, ArchiveWatch};
+use super::consumers::ConsumerWatch;
 use super::program::Program;
 use super::settings::Settings;
 use super::tls_files::TlsWatch;
@@ -121,9 +122,10 @@ struct Memory {
 /// Runs until the process ends. The parts that can hang for long do not delay the others.
 pub async fn watch(postgres: Arc<LocalPostgres>) {
     let checks = async {
-        let mut memory = Memory::default();
+        let (mut memory, mut consumers) = (Memory::default(), ConsumerWatch::default());
         let mut woken = postgres.context.check_now.subscribe();
         loop {
+            volumes::check(&postgres, &mut consumers).await;
             check(&postgres, &mut memory).await;
             if timeout_at(next_tick(INTERVAL).into(), woken.changed()).await.is_ok() {
                 memory.settings = Settings::default();
@@ -166,7 +168,6 @@ async fn watch_files(postgres: &LocalPostgres) {
 }
 
 async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
-    volumes::check(postgres).await;
     let mut primary = false;
     let mut unguarded = false;
     match postgres.server.postmaster().await {

@@ -3,12 +3,12 @@
 #[rustfmt::skip]
 macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next! { [$($later)*] $($earlier)*
     "Disks and files", member {
-        /// Less than 5 % is free. The threshold is at most 1 GB, and at least 64 MB or a fifth of the volume. See
-        /// [A disk is full](troubleshooting.md#a-disk-is-full).
+        /// Less than 5 % is free. The threshold is at most 1 GB, and at least 64 MB or a fifth of the volume. For the
+        /// volume of the data, the message also names what is largest on it. See [A disk is full](troubleshooting.md#a-disk-is-full).
         VolumeFull = "volume_full", ErrorOnLeader, [PerMember],
         Problem::Volume { volume: files, path, state: VolumeState::NearlyFull { free_mb: free, total_mb: total, largest } } => {
-            let largest = largest.as_ref().map(|(what, mb)| format!("; {what} takes {mb} MB")).unwrap_or_default();
-            "the volume of {files} ({path}) has only {free} MB of {total} MB free{largest}",
+            let _largest = largest.as_ref().map(|(what, mb)| format!("; {what} takes {mb} MB")).unwrap_or_default();
+            "the volume of {files} ({path}) has only {free} MB of {total} MB free{_largest}",
             "free some space, or enlarge the volume; PostgreSQL stops when it is full"
         }
         /// The kernel has usually remounted it after an I/O error.
