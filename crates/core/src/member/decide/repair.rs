@@ -29,7 +29,10 @@ pub(super) fn await_stable_leader(view: &View<'_>, record: &LeaderRecord) -> Opt
             && matches!(why, ReleaseReason::Crashed | ReleaseReason::CrashedWithFailoverQuorum)
     });
     let until = view.lease.election_seen + view.timings.successor_on_trial;
-    let waits = has_crashed && view.now < until && !follower::is_needed(view, record);
+    // In strict mode, a successor that needs this member admits no clients before the rewind has ended.
+    let blocks_clients =
+        view.state.settings.synchronous_mode_strict && follower::is_needed(view, record);
+    let waits = has_crashed && view.now < until && !blocks_clients;
     (waits && safety_rules().repair_waits).then(|| wait.until(until))
 }
 
