@@ -12,6 +12,7 @@
 mod ack_history;
 mod address;
 mod adoption;
+mod backoff;
 mod bootstrap;
 mod broken_link;
 mod context;
@@ -230,6 +231,7 @@ impl Node {
         spawn("Raft succession", self.task(succession::keep_in_touch));
         spawn("Raft memory", self.task(maintenance::keep_memory));
         spawn("Raft timers", self.task(maintenance::send_heartbeats));
+        spawn("Raft elections", self.task(backoff::space_out_elections));
         spawn("Raft link to the leader", self.task(broken_link::lead_if_holder_is_cut_off));
         spawn("Raft feature level", self.task(maintenance::record_feature_level));
     }

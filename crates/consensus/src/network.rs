@@ -241,7 +241,8 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, Error> {
         let rpc = Candidacy::from(rpc);
-        let limit = option.hard_ttl();
+        // A vote is written to disk first. It counts for as long as this node remains a candidate in the same term.
+        let limit = option.hard_ttl().max(self.context.options.timings.slowest_answer);
         let sent = self.call(&rpc, limit, |mut to, request| async move { to.vote(request).await });
         let answer = sent.await?;
         self.check_regressed().map(|()| answer)

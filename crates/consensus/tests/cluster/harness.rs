@@ -12,7 +12,10 @@ use howdah_rpc::access::{Access, NoTokens};
 use howdah_rpc::auth_layer::AuthLayer;
 use howdah_rpc::incoming::{Protocol, incoming};
 use tokio::runtime::Runtime;
+use tonic::codegen::http;
+use tonic::service::Routes;
 use tonic::transport::Server;
+use tower::ServiceExt as _;
 
 /// Time limit for every condition. It is generous, because the machine may be busy.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -49,6 +52,8 @@ pub struct Member {
     pub partners: Vec<String>,
     pub scope: String,
     pub dir: PathBuf,
+    /// The time that it needs to write its vote for another member.
+    pub vote_delay: Duration,
     pub running: Option<Running>,
 }
 
@@ -92,7 +97,22 @@ impl Member {
         let listener = wait_for("a free port", || {
             runtime.block_on(tokio::net::TcpListener::bind(&self.address)).ok()
         });
-        let mut server = Server::builder().layer(AuthLayer::new(Arc::new(NoTokens)));
+        let vote_delay = self.vote_delay;
+        let slow_votes = tower::layer::layer_fn(move |routes: Routes| {
+            tower::service_fn(move |request: http::Request<tonic::body::Body>| {
+                let is_vote = request.uri().path().ends_with("/Vote");
+                let answer = routes.clone().oneshot(request);
+                async move {
+                    let answer = answer.await;
+                    if is_vote {
+                        tokio::time::sleep(vote_delay).await;
+                    }
+                    answer
+                }
+            })
+        });
+        let mut server =
+            Server::builder().layer(AuthLayer::new(Arc::new(NoTokens))).layer(slow_votes);
         let server = server.add_service(node.service());
         let context = runtime.enter();
         let incoming = incoming(listener, Access::Insecure, Protocol::Grpc(Arc::new(NoTokens)));
@@ -169,6 +189,7 @@ pub fn members(root: &Path, port: u16, count: u16) -> Vec<Member> {
             partners: (0..count).filter(|other| *other != at).map(address).collect(),
             scope: "demo".to_owned(),
             dir: root.join(format!("n{}", at + 1)),
+            vote_delay: Duration::ZERO,
             running: None,
         })
         .collect()

@@ -41,6 +41,20 @@ fn register(members: &[Member]) {
 }
 
 #[test]
+fn a_leader_is_elected_although_each_vote_takes_longer_than_the_election_timeout() {
+    let root = tempfile::tempdir().unwrap();
+    let mut members = members(root.path(), 24695, 3);
+    for member in &mut members {
+        member.vote_delay = Duration::from_secs(2);
+    }
+    start_all(&mut members);
+    wait_for_group(&members, 3);
+    let lost = leader(&members);
+    members[lost].kill();
+    wait_for_group(&members, 3);
+}
+
+#[test]
 fn one_group_is_founded_in_every_start_order() {
     let mut rng = StdRng::seed_from_u64(1);
     let orders = [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]];
