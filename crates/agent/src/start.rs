@@ -131,7 +131,7 @@ async fn serve(
 ) -> ExitCode {
     log_start(&config);
     crate::upkeep::own_code::start();
-    crate::upkeep::room::use_own_reserve(&config.raft.data_dir);
+    crate::upkeep::room::use_own_reserve(&config);
     let ended = if config.is_witness {
         Box::pin(run_witness(config, program, guard, events)).await
     } else {

@@ -14,6 +14,7 @@ const OWN_BYTES: u64 = 16 << 20;
 const FIRST_PART_BYTES: u64 = 16 << 10;
 
 static OWN: OnceLock<Reserve> = OnceLock::new();
+static BORROWED: OnceLock<Vec<PathBuf>> = OnceLock::new();
 
 #[derive(Clone, Debug)]
 pub struct Reserve {
@@ -69,6 +70,11 @@ pub fn use_own(file: PathBuf) -> &'static Reserve {
     OWN.get_or_init(|| Reserve { file, bytes: OWN_BYTES })
 }
 
+/// Lets [`with_room`] also use these reserves, which others keep filled. They serve the volumes that the own one is not on.
+pub fn borrow_from(files: Vec<PathBuf>) {
+    BORROWED.get_or_init(|| files);
+}
+
 /// How much of the own reserve a write may use.
 #[derive(Clone, Copy, Debug)]
 pub enum Share {
@@ -101,7 +107,13 @@ fn is_lack_of_space(error: &io::Error) -> bool {
 
 fn release_own(path: &Path, share: Share, bytes: u64) -> bool {
     let device = |file: &Path| Some(file.parent()?.metadata().ok()?.dev());
-    let Some(own) = OWN.get().filter(|own| device(&own.file) == device(path)) else { return false };
+    let is_on_volume = |file: &Path| device(file) == device(path);
+    let Some(own) = OWN.get().filter(|own| is_on_volume(&own.file)) else {
+        let mut borrowed = BORROWED.get().into_iter().flatten().filter(|file| is_on_volume(file));
+        return borrowed.any(|file| {
+            Reserve { file: file.clone(), bytes: 0 }.release(bytes, 0).unwrap_or(false)
+        });
+    };
     let kept_bytes = match share {
         Share::All => 0,
         Share::Half => own.bytes / 2,

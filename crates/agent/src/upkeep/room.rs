@@ -5,14 +5,16 @@
 //! what they have written.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use howdah_config::Config;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::status::MemberState;
 use howdah_core::{ClusterState, Position};
 use howdah_node::{NodeHandle, clock};
+use howdah_os::files::parent;
 use howdah_os::reserve::{self, Reserve};
 use howdah_os::spawn_blocking;
 use howdah_os::volume::Space;
@@ -29,6 +31,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const SMALL_BYTES: u64 = 64 << 20;
 /// On a volume that is getting full, the reserve grows to a twentieth of it, up to this size.
 const LARGE_BYTES: u64 = 1 << 30;
+/// PostgreSQL does not get this part of its reserves, which the agent can need for its small files.
+const AGENT_BYTES: u64 = 1 << 20;
 /// A primary leaves this free for the small files of a checkpoint.
 const SLACK_BYTES: u64 = 1 << 20;
 /// The first checkpoint can only mark segments for the archive, and a standby needs one of the leader first.
@@ -37,12 +41,14 @@ const LOGIN_LIMIT: Duration = Duration::from_secs(5);
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(600);
 
 /// Call this before the replicated log is opened.
-pub fn use_own_reserve(log_dir: &Path) -> &'static Reserve {
-    reserve::use_own(howdah_consensus::reserve_file(log_dir))
+pub fn use_own_reserve(config: &Config) -> &'static Reserve {
+    // The log may have a volume of its own, and the agent also writes files in and beside the data directory.
+    reserve::borrow_from(reserve_files(&config.postgresql.data_dir).into());
+    reserve::use_own(howdah_consensus::reserve_file(&config.raft.data_dir))
 }
 
 pub async fn keep_own_reserve(node: Arc<NodeHandle>) {
-    let own = use_own_reserve(&node.config.raft.data_dir);
+    let own = use_own_reserve(&node.config);
     loop {
         if let Ok(Err(why)) = spawn_blocking(|| own.fill(SLACK_BYTES)).await {
             tracing::debug!(%why, "cannot fill the reserve of the replicated log");
@@ -125,23 +131,29 @@ async fn make_room(context: &Context, may_release: bool) -> Result<bool, Request
     let dir = data_dir.clone();
     let full =
         spawn_blocking(move || Vec::from_iter(reserves(&dir).into_iter().filter(is_full))).await?;
-    // A rewind needs WAL from before the last checkpoint.
-    let has_data = context.node.with_view(|view| {
-        view.own.system_identifier() == state.system_identifier()
-            && view.own.state != MemberState::Rewinding
+    let (has_data, is_rewinding) = context.node.with_view(|view| {
+        let is_rewinding = view.own.state == MemberState::Rewinding;
+        (is_rewinding || view.own.system_identifier() == state.system_identifier(), is_rewinding)
     });
     if full.is_empty() || !has_data || state.upgrades.attempt.is_some() {
         return Ok(false);
     }
     let control = ControlData::read(context.postgres.install(), &data_dir).await?;
     let making = spawn_blocking(move || {
-        let (removed, is_archive_behind) = remove_archived_wal(&state, &data_dir, &control)?;
+        // A rewind needs WAL from before the last checkpoint.
+        let (removed, is_archive_behind) = match is_rewinding {
+            true => (0, false),
+            false => remove_archived_wal(&state, &data_dir, &control)?,
+        };
         let mut has_room = removed > 0;
         // If the store fails, PostgreSQL would fill this space with WAL, too.
         for reserve in
             full.iter().filter(|reserve| may_release && !is_archive_behind && is_full(reserve))
         {
-            if reserve.release(u64::MAX, 0).map_err(|why| RequestError::Failed(why.to_string()))? {
+            if reserve
+                .release(u64::MAX, AGENT_BYTES)
+                .map_err(|why| RequestError::Failed(why.to_string()))?
+            {
                 tracing::warn!(
                     "the volume of {} is full, so PostgreSQL gets this reserve",
                     reserve.file.display()
@@ -186,18 +198,21 @@ fn is_full(reserve: &Reserve) -> bool {
     reserve.free_bytes() < SMALL_BYTES / 2
 }
 
+fn reserve_files(data_dir: &Path) -> [PathBuf; 2] {
+    [SideFile::Reserve.path(data_dir), data_dir.join("pg_wal/howdah_reserve")]
+}
+
 /// Outside the data if possible, because pg_rewind would copy it.
 fn reserves(data_dir: &Path) -> Vec<Reserve> {
-    let (beside, wal_dir) = (SideFile::Reserve.path(data_dir), data_dir.join("pg_wal"));
+    let [beside, in_wal] = reserve_files(data_dir);
     let device = |dir: &Path| dir.metadata().ok().map(|found| found.dev());
-    let (outer, data, wal) =
-        (device(howdah_os::files::parent(&beside)), device(data_dir), device(&wal_dir));
+    let (outer, data, wal) = (device(parent(&beside)), device(data_dir), device(parent(&in_wal)));
     let files = [
         (outer == data || outer == wal).then_some(beside),
-        (wal.is_some() && wal != outer).then(|| wal_dir.join("howdah_reserve")),
+        (wal.is_some() && wal != outer).then_some(in_wal),
     ];
-    let with_size = |file: std::path::PathBuf| {
-        let space = Space::of(howdah_os::files::parent(&file)).ok()?;
+    let with_size = |file: PathBuf| {
+        let space = Space::of(parent(&file)).ok()?;
         let large = (space.total_bytes / 20).clamp(SMALL_BYTES, LARGE_BYTES);
         Some(Reserve {
             file,
