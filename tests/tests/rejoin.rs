@@ -11,7 +11,7 @@ use howdah_rpc::control::{ClusterStatus, FailoverRequest, LostRequest};
 use howdah_tests::checks::{open_sessions, supported_leader};
 use howdah_tests::clients::rest::metric;
 use howdah_tests::process::KillOnDrop;
-use howdah_tests::{Cluster, Member, Options, ask, wait_for};
+use howdah_tests::{Cluster, Member, Options, Volume, ask, wait_for};
 use nix::sys::signal::Signal;
 
 use crate::health_checks::data_of_another_major_version_and_a_foreign_raft_directory_are_rejected;
@@ -57,6 +57,55 @@ async fn members_lose_or_change_their_files() -> Result<()> {
         data_of_another_cluster_is_rejected_and_not_changed
     );
     cluster.check_logs()
+}
+
+/// n1 has its data on its own volume.
+// tier: gate
+#[tokio::test]
+async fn a_rewind_waits_for_room_and_uses_that_of_a_dropped_table() -> Result<()> {
+    let mut cluster = Cluster::new("rewind-room", Options::default())?;
+    let at = cluster.members[0].dir.join("volume");
+    let Some(volume) = Volume::new(&at, 600, cluster.test_env.user)? else {
+        return cluster.check_logs();
+    };
+    cluster.members[0].data = at.join("data");
+    cluster.configure()?;
+    cluster.start_all().await?;
+    cluster.make_leader(0).await?;
+    let table = |name: &str, megabytes: u32| {
+        format!(
+            "CREATE TABLE {name} WITH (fillfactor = 10) AS \
+             SELECT repeat('x', 500) FROM generate_series(1, {megabytes} * 128)"
+        )
+    };
+    cluster.members[0]
+        .psql(&format!("CREATE TABLE IF NOT EXISTS t (i int); {}", table("dropped", 200)))?;
+    // The replay after a rewind begins at the last checkpoint, and would write the table again.
+    cluster.members[0].psql("CHECKPOINT")?;
+    wait_for("the standbys have the table", || async {
+        let sql =
+            "SELECT count(*) FROM pg_stat_replication WHERE replay_lsn = pg_current_wal_lsn()";
+        ensure!(cluster.members[0].psql(sql)? == "2", "one is behind");
+        Ok(())
+    })
+    .await?;
+    let copies = cluster.copies();
+    let (old, new) = diverge(&mut cluster).await?;
+    cluster.members[new].psql(&table("added", 60))?;
+    volume.fill()?;
+    cluster.start(old)?;
+    cluster.wait_for_problem(old, "the rewind needs").await?;
+
+    cluster.members[new].psql("DROP TABLE dropped")?;
+    cluster.settle().await?;
+    ensure!(cluster.copies() == copies, "the member was copied");
+    wait_for("the rewound member has the new table", || async {
+        let rows = cluster.members[old].psql("SELECT count(*) FROM added")?;
+        ensure!(rows == "7680", "it has {rows} rows");
+        Ok(())
+    })
+    .await?;
+    cluster.check_own_logs()
 }
 
 /// Lets the leader write WAL that no standby receives, and kills the leader. Returns the old and the new leader.

@@ -20,6 +20,9 @@ pub enum RequestError {
     /// The leader cannot be the source of a rewind now, for another reason.
     #[error("{0}")]
     SourceFailed(String),
+    /// A rewind cannot begin because of this member's own volume, which would also stop a copy.
+    #[error("{0}")]
+    OwnVolume(String),
     /// There was no answer in time. The request may have taken effect, or may do so later.
     #[error("{0}")]
     Unknown(String),

@@ -69,6 +69,9 @@ async fn carry_out(context: &Context, request: HostRequest) -> Result<Answer, Re
         Err(RequestError::SourceIsFull(why)) => {
             Ok(Answer::RepairFailed(RepairFailure::SourceIsFull, Diagnostic(why)))
         }
+        Err(RequestError::OwnVolume(why)) => {
+            Ok(Answer::RepairFailed(RepairFailure::OwnVolume, Diagnostic(why)))
+        }
         Err(RequestError::SourceFailed(why)) => {
             Ok(Answer::RepairFailed(RepairFailure::Source, Diagnostic(why)))
         }

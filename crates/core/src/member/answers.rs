@@ -326,9 +326,9 @@ impl Member {
         let copies = &mut self.postgres.copies;
         match cause {
             RepairFailure::SourceIsFull => {
-                (copies.leader_is_full, copies.source_has_failed) = (true, true)
+                (copies.leader_is_full, copies.is_excused) = (true, true)
             }
-            RepairFailure::Source => copies.source_has_failed = true,
+            RepairFailure::Source | RepairFailure::OwnVolume => copies.is_excused = true,
             RepairFailure::NeedsLostWal => {
                 self.postgres.cannot_rewind |= safety_rules().repair_escalates
             }
@@ -525,9 +525,9 @@ impl Member {
         if job == Job::Clone && result.is_ok() {
             self.postgres.copies.useless.push(self.now);
         }
-        let source_has_failed = std::mem::take(&mut self.postgres.copies.source_has_failed);
-        if job == Job::Rewind && result.is_err() && !source_has_failed {
-            self.postgres.copies.failed_rewinds += 1;
+        let is_excused = std::mem::take(&mut self.postgres.copies.is_excused);
+        if job == Job::Rewind && result.is_err() && !is_excused {
+            self.postgres.copies.rewind_has_failed(self.now, self.config.timings.ttl);
         }
         match &result {
             Ok(()) => self.postgres.job_succeeded(job),

@@ -443,6 +443,8 @@ pub enum RepairFailure {
     SourceIsFull,
     /// The source cannot be used now, for another reason.
     Source,
+    /// This member's volume lacks room, or cannot save the diverged WAL. A copy would fail, too.
+    OwnVolume,
     /// The server cannot start without WAL that is not part of the cluster's history, so no rewind will ever succeed.
     NeedsLostWal,
 }

@@ -146,7 +146,7 @@ pub struct LocalView {
     pub stayed: Option<(Epoch, BootInstant)>,
     /// When this leader last saw that no member which could take over has room.
     pub all_full_at: Option<BootInstant>,
-    /// How often a rewind has failed in this epoch, for causes other than its source.
+    /// How often a rewind has failed in this epoch, for causes that a copy may remove.
     pub failed_rewinds: u32,
     /// The standby was restarted in this epoch, because the leader's WAL did not fit.
     pub has_restarted_for_wal: bool,

@@ -4,4 +4,5 @@ pub mod clone;
 pub mod initdb;
 pub mod needs;
 pub mod rewind;
+pub mod rewind_room;
 pub mod rewind_timeline;

@@ -185,6 +185,8 @@ pub async fn run_rewind(
     database: &str,
     mut progress: impl FnMut(&str) + Send,
 ) -> Result<(), RewindError> {
+    // The caller has set the marker if it has removed files to make room.
+    let is_intact = !Marker::Rewinding.is_set(data_dir)?;
     Marker::Rewinding.set(data_dir)?;
     let original = rewind_timeline::correct(data_dir, control, install.major)?;
     let mut tool = install
@@ -210,9 +212,9 @@ pub async fn run_rewind(
     let result = result.await;
     source_failed |= matches!(result, Err(ToolError::Stalled { .. }));
     // The data is unchanged, and the next attempt can succeed.
-    if matches!(result, Err(ToolError::Spawn { .. }))
-        || result.is_err() && source_failed && !has_begun
-    {
+    let has_changed_nothing = matches!(result, Err(ToolError::Spawn { .. }))
+        || result.is_err() && source_failed && !has_begun;
+    if is_intact && has_changed_nothing {
         original.map(rewind_timeline::Original::put_back).transpose()?;
         Marker::Rewinding.clear(data_dir)?;
     }

@@ -16,6 +16,7 @@ pub mod promise;
 pub mod promote;
 pub mod rebuild;
 pub(crate) mod restore;
+mod rewind_room;
 pub mod start;
 pub mod stop;
 pub mod sync_standbys;

@@ -26,7 +26,7 @@ use howdah_pgdata::wal::kept_wal::{self, KeptWal};
 use howdah_pgdata::wal::saved_wal::{self, Save, save_divergent_wal};
 
 use super::start::{self, isolation};
-use super::{stop, until_epoch_ends};
+use super::{rewind_room, stop, until_epoch_ends};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 use crate::local::start::{StartAs, StartOptions};
@@ -116,12 +116,13 @@ pub async fn prepare_rewind(
             format!("the data needs WAL up to {end}, which is not part of the cluster's history");
         return Ok(Answer::RepairFailed(RepairFailure::NeedsLostWal, Diagnostic(why)));
     }
-    stop_cleanly(postgres).await?;
+    stop_cleanly(postgres).await.map_err(|why| rewind_room::blame_full_volume(postgres, why))?;
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
     rewind::rewind_possible(&control)?;
     let (end, _) = postgres.data.disk_end(&control).await?;
     check_source(postgres, &rewind_source(postgres, source)?).await?;
-    save_diverged(postgres, &control, epoch, fork, end).await?;
+    let saved = save_diverged(postgres, &control, epoch, fork, end).await;
+    saved.map_err(|why| RequestError::OwnVolume(why.to_string()))?;
     Ok(Answer::Done)
 }
 
@@ -147,6 +148,10 @@ pub async fn rewind(
     let database = check_source(postgres, &from).await?;
     let epoch = postgres.state().epoch();
     keep_log(postgres).await?;
+    tokio::select! {
+        result = rewind_room::make(postgres, &from) => result?,
+        why = until_epoch_ends(postgres, epoch) => return Err(why),
+    }
     let mut found = None;
     let mut is_idle = false;
     let rewinding =

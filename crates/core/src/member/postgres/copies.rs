@@ -1,5 +1,7 @@
 //! Counts the repairs since a member last streamed or was the primary, so that those which do not help come to an end.
 
+use std::time::Duration;
+
 use crate::ids::BootInstant;
 
 /// A copy that an operator has requested is given up after this number of failures, which take about 6 s.
@@ -17,8 +19,10 @@ pub struct Copies {
     pub leader_is_full: bool,
     /// See `LocalView::failed_rewinds`.
     pub failed_rewinds: u32,
-    /// The running job fails because of its source.
-    pub source_has_failed: bool,
+    /// When the last of those has failed.
+    rewind_failed_at: Option<BootInstant>,
+    /// The running job fails for a cause that a copy would not remove.
+    pub is_excused: bool,
     /// See `LocalView::has_restarted_for_wal`.
     pub has_restarted: bool,
 }
@@ -27,6 +31,14 @@ impl Copies {
     /// Called when the member streams or leads, when another member leads, and when an operator requests a copy.
     pub fn forget(&mut self) {
         *self = Self::default();
+    }
+
+    /// Failures within `spacing` count as one, so that a brief disturbance does not cost a copy (rule B3).
+    pub fn rewind_has_failed(&mut self, now: BootInstant, spacing: Duration) {
+        if self.rewind_failed_at.is_none_or(|at| now.since(at) >= spacing) {
+            self.failed_rewinds += 1;
+            self.rewind_failed_at = Some(now);
+        }
     }
 
     /// Called while the leader has just failed, which explains the failures of the repairs.
