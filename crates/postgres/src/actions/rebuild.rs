@@ -148,10 +148,10 @@ pub async fn rewind(
     let database = check_source(postgres, &from).await?;
     let epoch = postgres.state().epoch();
     keep_log(postgres).await?;
-    tokio::select! {
-        result = rewind_room::make(postgres, &from) => result?,
+    let lacks_files = tokio::select! {
+        result = rewind_room::make(postgres, &from, &control, fork) => result?,
         why = until_epoch_ends(postgres, epoch) => return Err(why),
-    }
+    };
     let mut found = None;
     let mut is_idle = false;
     let rewinding =
@@ -173,7 +173,8 @@ pub async fn rewind(
         return Err(RequestError::Failed(why));
     }
     // pg_rewind ignores WAL that a standby has received but not replayed, so a repetition would not help.
-    if postgres.data.idle_rewind.send_replace(is_idle.then_some(fork)) == Some(fork) && is_idle {
+    let was_idle = postgres.data.idle_rewind.send_replace(is_idle.then_some(fork)) == Some(fork);
+    if is_idle && (was_idle || lacks_files) {
         let why = format!("pg_rewind does not remove the WAL after {fork}");
         return Err(RequestError::Failed(why));
     }

@@ -1,12 +1,15 @@
 //! Keeps a rewind from destroying the data for lack of room (rule B3).
 
+use std::path::PathBuf;
 use std::time::Duration;
 
+use howdah_core::Position;
 use howdah_core::message::size;
 use howdah_os::volume::free_bytes;
 use howdah_pgdata::create::clone::{PREPARATION_IDLE_LIMIT, Source};
 use howdah_pgdata::create::rewind;
 use howdah_pgdata::create::rewind_room::{Room, copy_fits, files_of, room_for};
+use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::data::datadir::Marker;
 use howdah_pgdata::files::IoContext as _;
 use howdah_pgdata::session::SessionError;
@@ -29,8 +32,18 @@ pub(super) fn blame_full_volume(postgres: &LocalPostgres, error: RequestError) -
     }
 }
 
-/// Fails before the data is changed, if the rewind would not fit. Removes dropped relations first if it fits only without them.
-pub(super) async fn make(postgres: &LocalPostgres, source: &Source) -> Result<(), RequestError> {
+/// Fails before the data is changed, if the rewind would not fit. Removes dropped relations first if it fits only without them,
+/// and returns whether it has done so. The data is then unusable until pg_rewind has copied the source's changes.
+pub(super) async fn make(
+    postgres: &LocalPostgres,
+    source: &Source,
+    control: &ControlData,
+    fork: Position,
+) -> Result<bool, RequestError> {
+    // pg_rewind does nothing if only WAL that was not replayed has diverged.
+    if control.checkpoint < fork.lsn && control.min_recovery_end.lsn <= fork.lsn {
+        return Ok(false);
+    }
     let (_, password) = postgres.roles.passwords()?;
     let session = rewind::connect(source, &password, LOGIN_LIMIT).await;
     // pg_rewind gets the same time for the same list.
@@ -39,28 +52,30 @@ pub(super) async fn make(postgres: &LocalPostgres, source: &Source) -> Result<()
         // pg_rewind can read names that are invalid in the database's encoding.
         Err(why @ (SessionError::Statement { .. } | SessionError::Answer { .. })) => {
             tracing::warn!(%why, "cannot find out whether the rewind fits on the volume");
-            return Ok(());
+            return Ok(false);
         }
         other => other.map_err(RequestError::of_source)?,
     };
     drop(session);
     let data_dir = postgres.data_dir();
-    let planning =
-        move || room_for(&data_dir, &files).map(|room| (room, copy_fits(&data_dir, &files)));
+    let wal_end = (postgres.data.disk_end(control).await?.0.lsn, control.wal_segment_size);
+    let planning = move || {
+        room_for(&data_dir, &files, wal_end).map(|room| (room, copy_fits(&data_dir, &files)))
+    };
     match howdah_os::spawn_blocking(planning).await?? {
-        (Room::Without(dropped), _) if dropped.is_empty() => Ok(()),
-        (Room::Without(dropped), _) => {
-            tracing::info!(
-                "removing {} files that the leader no longer has, to make room for the rewind",
-                dropped.len()
-            );
-            Marker::Rewinding.set(&postgres.data_dir())?;
-            let remove = move || {
-                dropped
-                    .iter()
-                    .try_for_each(|path| std::fs::remove_file(path).context("remove", path))
-            };
-            Ok(howdah_os::spawn_blocking(remove).await??)
+        (Room::Without { unused, dropped }, _) => {
+            let lacks_files = !dropped.is_empty();
+            if lacks_files {
+                let count = dropped.len();
+                tracing::info!(
+                    "removing {count} files that the leader no longer has, to make room for the rewind"
+                );
+                Marker::Rewinding.set(&postgres.data_dir())?;
+            }
+            let remove = |path: &PathBuf| std::fs::remove_file(path).context("remove", path);
+            howdah_os::spawn_blocking(move || unused.iter().chain(&dropped).try_for_each(remove))
+                .await??;
+            Ok(lacks_files)
         }
         (Room::Lacks { dir, bytes }, copy_fits) => {
             let why = format!(
