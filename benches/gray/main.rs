@@ -40,7 +40,8 @@ async fn measure_howdah(faults: &[Gray]) -> Result<()> {
     let keeps_new_leader = std::env::var_os("AFTER_FAILOVER").is_some();
     for fault in faults {
         cluster.settle_quietly().await?;
-        if cluster.status().await?.epoch != last_epoch && !keeps_new_leader {
+        let needs_budget = !keeps_new_leader || fault.lasts_after_failover();
+        if cluster.status().await?.epoch != last_epoch && needs_budget {
             // A leader that a failover has chosen restarts its server in place.
             let next =
                 &cluster.members[(supported_leader(&cluster).await? + 1) % cluster.members.len()];

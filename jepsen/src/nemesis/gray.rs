@@ -25,14 +25,20 @@ impl<'a> GrayCheck<'a> {
 
 pub(super) async fn inject(
     environment: &mut Environment<'_>,
-    index: usize,
+    mut index: usize,
     rng: &mut SeededRng,
 ) -> Result<()> {
     let GrayCheck { volumes, clients } =
         environment.gray.as_ref().context("the members lack volumes")?;
     let cluster = &mut *environment.cluster;
-    let faults = Gray::all(cluster.leader().await? == index);
+    let is_leader = cluster.leader().await? == index;
+    let faults = Gray::all(is_leader);
     let fault = faults[rng.below(faults.len())];
+    if is_leader && fault.lasts_after_failover() {
+        index = (index + 1) % cluster.members.len();
+        cluster.switchover(&cluster.members[index].name).await?;
+        cluster.settle_quietly().await?;
+    }
     let pause = fault.check(cluster, volumes, index, clients).await?;
     println!("{fault} on {}: a client has waited for {pause:.1?}", cluster.members[index].name);
     Ok(())

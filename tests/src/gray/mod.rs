@@ -76,6 +76,11 @@ impl Gray {
         signals.chain(volumes).chain(others).collect()
     }
 
+    /// Whether a leader that a failover has chosen lets this fault last, because its open sessions still commit (rule B1).
+    pub fn lasts_after_failover(self) -> bool {
+        matches!(self, Self::NoProcesses)
+    }
+
     /// Injects a fault that concerns no volume, and returns the process that it has affected.
     pub fn disturb(self, server: &Server<'_>) -> Result<i32> {
         let postmaster = server.postmaster;

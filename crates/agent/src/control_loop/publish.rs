@@ -164,7 +164,7 @@ impl ControlLoop {
     fn add_observations(&mut self, status: &mut MemberStatus) {
         let node = &self.context.node;
         let evidence = LocalEvidence {
-            failing_since: self.member.stops_clients().map(|failing| failing.since),
+            failing_since: self.member.stops_writes_since(),
             deadline: self.member.lease().deadline,
             ..self.context.postgres.writes.write_evidence()
         };

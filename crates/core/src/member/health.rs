@@ -93,6 +93,8 @@ pub struct Failing {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
     pub failing: Option<Failing>,
+    /// When the last check began that has seen a commit complete.
+    committed_at: BootInstant,
     /// For how long the checks had failed before an excuse, which may be a consequence of the fault (rule W2).
     paused_after: Duration,
     /// When the last check that passed began.
@@ -107,6 +109,9 @@ impl Health {
         let earlier = self.failing.take();
         let paused_after = std::mem::take(&mut self.paused_after);
         let ClientCheck { started_at, commits_complete, .. } = check;
+        if commits_complete {
+            self.committed_at = started_at;
+        }
         match check.result {
             CheckResult::Passed => self.passed_at = Some(started_at),
             CheckResult::Excused(_) if commits_complete => {}
@@ -207,6 +212,13 @@ impl Member {
         self.cannot_serve().filter(|failing| {
             !matches!(failing.symptom, Symptom::VolumeFails | Symptom::VolumeFull)
         })
+    }
+
+    /// When those checks began to fail, or when they last saw a commit of an open session, if that is later.
+    pub fn stops_writes_since(&self) -> Option<BootInstant> {
+        // A commit counts for this long.
+        let committed = self.postgres.checks().committed_at - self.config.timings.check_valid;
+        self.stops_clients().map(|failing| failing.since.max(committed))
     }
 
     /// Whether clients should no longer be sent to this server. A slow leader is better than none, so it keeps its clients

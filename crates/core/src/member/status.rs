@@ -191,7 +191,7 @@ impl Member {
                 || matches!(local.data, DataView::Empty | DataView::Incomplete)
                 || local.pg == PgView::Stopped && self.has_diverged(),
             has_just_failed: self.has_just_failed(),
-            still_commits: local.job.is_none()
+            still_commits: local.job.is_none_or(Job::is_short)
                 && self.stops_clients().is_some_and(|failing| failing.commits_complete),
             lacks_room: server.is_some_and(|server| server.lacks_room),
             cannot_connect: self.cannot_connect(&local.pg, local.pg_since),

@@ -33,7 +33,7 @@ pub struct LocalEvidence {
     pub wal_received: Option<BootInstant>,
     /// On a primary: since when its commits have been waiting, or it has been shutting down.
     pub stopped: Option<(BootInstant, OutageCause)>,
-    /// Since when its checks have been failing, once this is reported.
+    /// Since when its checks have been failing without a commit, once this is reported.
     pub failing_since: Option<BootInstant>,
     /// On the leader: the end of its lease.
     pub deadline: Option<BootInstant>,

@@ -146,25 +146,27 @@ impl Probes {
     ) -> Result<ServerStatus, NoStatus> {
         let may_stay = self.sessions.uses_first_database();
         let mut old = kept.take().filter(|kept| kept.postmaster == postmaster && may_stay);
-        if let Some(old) = old.take_if(|kept| !kept.needs_login()) {
+        if let Some(open) = old.take_if(|kept| !kept.needs_login()) {
             // Each connection starts a process, which costs more than the rest of the probe.
-            let is_due = old.accepted.elapsed() >= self.context.timings().probe_every * 3
-                && !old.arrivals.nobody_waits();
+            let is_due = open.accepted.elapsed() >= self.context.timings().probe_every * 3
+                && !open.arrivals.nobody_waits();
             let (accepted, arrivals) = match is_due {
                 true => (Instant::now(), Arrivals::until_now(postmaster)),
-                false => (old.accepted, old.arrivals),
+                false => (open.accepted, open.arrivals),
             };
             let accepts =
                 async { if is_due { self.sessions.accepts(limit).await } else { Ok(()) } };
-            let (accepts, seen) = tokio::join!(accepts, self.read_status(&old.session));
+            let (accepts, seen) = tokio::join!(accepts, self.read_status(&open.session));
             match (accepts, seen) {
                 (Ok(()), Ok(seen)) => {
-                    *kept = Some(KeptSession { accepted, arrivals, ..old });
+                    *kept = Some(KeptSession { accepted, arrivals, ..open });
                     return Ok(seen);
                 }
                 // A new session would have the same result, only later.
                 (Err(SessionError::TimedOut(_)), _) => return Err(NoStatus::NoResponse),
-                (Err(why), _) | (_, Err(why)) => {
+                // At a limit on processes, a client would get that of this session, which alone shows whether commits complete.
+                (Err(_), Ok(_)) => old = Some(KeptSession { accepted, arrivals, ..open }),
+                (_, Err(why)) => {
                     tracing::debug!(%why, "the session for probes has ended");
                 }
             }
