@@ -28,6 +28,8 @@ use crate::wal::saved_wal::segment_of;
 pub struct KeptWal {
     wal: PathBuf,
     links: PathBuf,
+    /// In bytes.
+    segment_size: u64,
 }
 
 /// Links all segments before the one that contains `fork`. If hard links are not possible, for
@@ -35,9 +37,9 @@ pub struct KeptWal {
 /// nothing.
 pub fn keep(data_dir: &Path, fork: Lsn, segment_size: u64) -> Result<KeptWal, FileError> {
     remove_links(data_dir)?;
-    let kept = KeptWal { links: links(data_dir)?, wal: data_dir.join("pg_wal") };
+    let kept = KeptWal { links: links(data_dir)?, wal: data_dir.join("pg_wal"), segment_size };
     fs::create_dir(&kept.links).context("create", &kept.links)?;
-    kept.link(fork, segment_size)?;
+    kept.link(fork)?;
     Ok(kept)
 }
 
@@ -104,7 +106,8 @@ impl Drop for KeptWal {
 }
 
 impl KeptWal {
-    fn link(&self, fork: Lsn, segment_size: u64) -> Result<(), FileError> {
+    fn link(&self, fork: Lsn) -> Result<(), FileError> {
+        let segment_size = self.segment_size;
         for entry in fs::read_dir(&self.wal).context("list", &self.wal)? {
             let name = entry.context("list", &self.wal)?.file_name();
             let segment = name.to_str().and_then(|name| segment_of(name, segment_size));
@@ -124,7 +127,10 @@ impl KeptWal {
             let link = entry.context("list", &self.links)?.path();
             let Some(name) = link.file_name() else { continue };
             let segment = self.wal.join(name);
-            if !files::exists(&segment)? {
+            // pg_rewind empties a file before it copies it, and deletes it if the source has removed it meanwhile. PostgreSQL
+            // would recycle such a file, and then end its WAL receiver again and again, because it cannot read a whole page.
+            let is_whole = link.metadata().context("read", &link)?.len() == self.segment_size;
+            if is_whole && !files::exists(&segment)? {
                 fs::hard_link(&link, &segment).context("link", &segment)?;
                 count += 1;
             }
@@ -156,18 +162,26 @@ mod tests {
         fs::create_dir_all(&wal).unwrap();
         let segment =
             |number: u64| format!("00000003000000{:02X}{:08X}", number / 256, number % 256);
-        for number in [0x26, 0x27, 0x28, 0x29, 0x101] {
+        for number in [0x25, 0x26, 0x27, 0x28, 0x29, 0x101] {
             fs::write(wal.join(segment(number)), number.to_string()).unwrap();
+            fs::File::options()
+                .write(true)
+                .open(wal.join(segment(number)))
+                .unwrap()
+                .set_len(SIZE)
+                .unwrap();
         }
         fs::write(wal.join("00000003.history"), "").unwrap();
         let kept = keep(&data, Lsn(0x28 * SIZE + 77), SIZE).unwrap();
         // As pg_rewind would, remove one segment before the fork point, and all from the fork point on.
-        for number in [0x26, 0x28, 0x29, 0x101] {
+        // Another one has disappeared on the source while it was copied.
+        fs::write(wal.join(segment(0x25)), "").unwrap();
+        for number in [0x25, 0x26, 0x28, 0x29, 0x101] {
             fs::remove_file(wal.join(segment(number))).unwrap();
         }
         assert_eq!(kept.put_back().unwrap(), 1);
         assert_eq!(files(&wal), ["00000003.history", &segment(0x26), &segment(0x27)]);
-        assert_eq!(fs::read_to_string(wal.join(segment(0x26))).unwrap(), "38");
+        assert!(fs::read(wal.join(segment(0x26))).unwrap().starts_with(b"38"));
         let missing = |from: u64, to: u64, fork: u64, timeline| {
             let to = Position { timeline: Timeline(timeline), lsn: Lsn(to * SIZE) };
             let (from, fork) = (Lsn(from * SIZE + 5), Lsn(fork * SIZE));
