@@ -3,6 +3,7 @@
 //! The clients' own successes count. The agent logs in if none of them has just done so, and commits only if a statement is
 //! waiting while no commit completes. An idle server therefore writes no WAL for these checks.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use howdah_core::status::problem::VolumeState;
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Lsn, Problem};
 use howdah_os::clock::{boot_now, next_tick};
+use howdah_os::volume::Space;
 use howdah_pgdata::server::process;
 use howdah_pgdata::session::{ClientProgress, Session, SessionError};
 
@@ -161,11 +163,7 @@ impl Probes {
             || memory.checked_at.is_none()
             // The probes log in regularly, unless they hang.
             || last_login.is_none_or(|(at, succeeded)| !succeeded || now.since(at) > LOGIN_INTERVAL + RECENT);
-        let volume = self.failed_volume().map(|problem| {
-            let is_full =
-                matches!(problem, Problem::Volume { state: VolumeState::NearlyFull { .. }, .. });
-            (if is_full { Symptom::VolumeFull } else { Symptom::VolumeFails }, problem.texts().0)
-        });
+        let volume = self.failed_volume().await;
         let is_due = memory.has_gone_quiet(self.flushed())
             || doubts_logins
             || memory.must_repeat
@@ -279,24 +277,30 @@ impl Probes {
     }
 
     /// A volume of the data on which a statement that needs it would fail or hang.
-    fn failed_volume(&self) -> Option<Problem> {
+    async fn failed_volume(&self) -> Option<(Symptom, String)> {
         use Detector::{DataVolume, Stalled, TablespaceVolume, WalVolume};
         use VolumeState::{Inaccessible, NearlyFull, ReadOnly};
-        let found = [Stalled, WalVolume, DataVolume, TablespaceVolume];
-        found.into_iter().filter_map(|detector| self.context.problems.get(detector)).find(
-            |problem| {
-                matches!(
-                    problem,
-                    Problem::Volume {
-                        state: VolumeState::Stalled
-                            | ReadOnly
-                            | Inaccessible(_)
-                            | NearlyFull { free_mb: 0, .. },
-                        ..
-                    }
-                )
-            },
-        )
+        for detector in [Stalled, WalVolume, DataVolume, TablespaceVolume] {
+            let Some(problem) = self.context.problems.get(detector) else { continue };
+            let Problem::Volume { path, state, .. } = &problem else { continue };
+            let symptom = match state {
+                VolumeState::Stalled | ReadOnly | Inaccessible(_) => Symptom::VolumeFails,
+                NearlyFull { free_mb: 0, .. } if !self.has_room_now(path).await => {
+                    Symptom::VolumeFull
+                }
+                _ => continue,
+            };
+            return Some((symptom, problem.texts().0));
+        }
+        None
+    }
+
+    /// The report of a full volume is some seconds old. A query whose temporary files have filled it frees them when it fails.
+    async fn has_room_now(&self, path: &str) -> bool {
+        let path = PathBuf::from(path);
+        let space = howdah_os::spawn_blocking(move || Space::of(&path));
+        let space = tokio::time::timeout(self.context.timings().check_step, space).await;
+        matches!(space, Ok(Ok(Ok(space))) if space.free_bytes >= 1 << 20)
     }
 
     /// `before` describes the server's processes at the end of the previous check, if that got no answer.
