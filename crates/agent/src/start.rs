@@ -130,7 +130,6 @@ async fn serve(
     events: std::sync::mpsc::Receiver<Event>,
 ) -> ExitCode {
     log_start(&config);
-    crate::upkeep::own_code::start();
     crate::upkeep::room::use_own_reserve(&config);
     let ended = if config.is_witness {
         Box::pin(run_witness(config, program, guard, events)).await

@@ -45,5 +45,4 @@ pub mod wire;
 
 pub use options::{AgentCommand, CgroupMode, EXIT_FOR_INSTALLED, GuardOptions};
 pub use procfs::{children as children_of, title as process_title};
-pub use run::memory::keep_used_code;
 pub use run::{GuardError, run};

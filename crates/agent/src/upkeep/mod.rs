@@ -5,7 +5,6 @@ pub mod distance;
 pub mod last_commit;
 pub mod member_addresses;
 pub mod member_record;
-pub mod own_code;
 pub mod passwords;
 pub mod reachability;
 pub mod room;

@@ -39,11 +39,6 @@ impl OwnMemory {
     pub fn lock() -> Option<Self> {
         // SAFETY: takes only flags.
         let result = unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_ONFAULT) };
-        if result != 0 {
-            // Without swap space, stack and heap stay in memory even if this fails.
-            let maps = own_maps().unwrap_or_default();
-            mappings(&maps, "rw").iter().for_each(|(_, addresses)| _ = lock_pages(addresses));
-        }
         // The limit counts unused pages, too. The usual 8 MB are enough only for those in use.
         Self::open(may_drop_pages, result == 0)
             .inspect_err(|error| {
@@ -56,7 +51,11 @@ impl OwnMemory {
     }
 
     fn open(may_drop_pages: impl Fn(&str) -> bool, is_locked: bool) -> io::Result<Self> {
-        let maps = own_maps()?;
+        let maps = String::from_utf8_lossy(&fs::read("/proc/self/maps")?).into_owned();
+        if !is_locked {
+            // Without swap space, stack and heap stay in memory even if this fails.
+            mappings(&maps, "rw").iter().for_each(|(_, addresses)| _ = lock_pages(addresses));
+        }
         let (droppable, others): (Vec<_>, Vec<_>) =
             read_only_files(&maps).into_iter().partition(|(path, _)| may_drop_pages(path));
         let page_size = sysconf(SysconfVar::PAGE_SIZE)?.and_then(|size| u64::try_from(size).ok());
@@ -99,15 +98,6 @@ impl OwnMemory {
         let pages = (start..end).step_by(self.page_size as usize).zip(entries.chunks(ENTRY));
         Ok(pages.filter(|(_, entry)| is_used(entry)).map(|(page, _)| page).collect())
     }
-}
-
-/// Keeps the pages of programs and libraries in memory that this process is using now.
-pub fn keep_used_code() -> io::Result<()> {
-    OwnMemory::open(may_drop_pages, false)?.keep_used_pages()
-}
-
-fn own_maps() -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&fs::read("/proc/self/maps")?).into_owned())
 }
 
 /// Returns whether the limit of locked memory was sufficient.

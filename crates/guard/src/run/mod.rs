@@ -12,7 +12,7 @@ mod halt;
 mod init;
 mod kill;
 pub(crate) mod link;
-pub(crate) mod memory;
+mod memory;
 mod overload;
 mod requests;
 mod setup;
