@@ -178,6 +178,18 @@ fn a_standby_whose_log_is_late_is_awaited() {
     }
 }
 
+/// A rewound member is promoted before it has streamed, or has the most WAL; a leader cannot read its data for a moment.
+#[test]
+fn members_whose_data_is_not_ready_cost_no_commit() {
+    for (seed, mode) in [(6474, Mode::Off), (14693, Mode::Off), (17703, Mode::Quorum)] {
+        let sim = Sim::with(seed, in_mode(mode, mode == Mode::Quorum)).with_support();
+        sim.with_workload_faults()
+            .with_gray_faults()
+            .run()
+            .unwrap_or_else(|trace| panic!("{trace}"));
+    }
+}
+
 fn check_commits(totals: &Totals) {
     if seeds().count() > 100 {
         let acknowledged = totals.acknowledged;

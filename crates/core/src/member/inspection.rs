@@ -14,6 +14,8 @@ use crate::text::Diagnostic;
 
 /// Pause between inspections of a data directory that cannot be read.
 const INSPECTION_PAUSE: Duration = Duration::from_secs(5);
+/// The same while an election is open.
+const ELECTION_PAUSE: Duration = Duration::from_millis(250);
 /// While no server is running, an operator can replace the data. No action relies on an older inspection than this.
 const INSPECTION_VALID: Duration = Duration::from_secs(1);
 /// Pause between inspections until the cluster has its first data. Another program may start a server at any time.
@@ -30,6 +32,11 @@ impl Member {
         let attempt = self.state.bootstrap.attempt();
         let repeat =
             repeat || attempt.is_some() && attempt != self.postgres.inspecting_in && is_watched;
+        // The cause may have passed, and the election may need commits that only this member has.
+        let is_missed = self.state.election.is_some()
+            && matches!(self.postgres.data, DataView::Unusable(_))
+            && self.now.since(self.postgres.inspected_at) >= ELECTION_PAUSE;
+        let repeat = repeat || is_missed;
         // A requested inspection replaces one that is running. A repetition waits until that one has ended.
         if !self.postgres.inspect && (!repeat || self.runs(Purpose::Inspection)) {
             return;

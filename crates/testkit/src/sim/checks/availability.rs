@@ -146,7 +146,13 @@ impl Sim {
         let continues = |other: &&MemberName| {
             self.machines[name].disk.wal.is_prefix_of(&self.machines[*other].disk.wal)
         };
-        self.reachable().filter(continues).filter_map(|other| self.reach_of(other)).max()
+        // After a rewind, the WAL up to the consistent point is still on the source, so the member cannot pass it on.
+        let has_wal = |other: &&MemberName| !self.machines[*other].disk.is_inconsistent;
+        self.reachable()
+            .filter(continues)
+            .filter(has_wal)
+            .filter_map(|other| self.reach_of(other))
+            .max()
     }
 
     fn is_too_little(&self, reach: LogPosition) -> bool {

@@ -89,7 +89,8 @@ impl Sim {
         let Some(machine) = self.machines.get_mut(name) else { return Ok(Answer::Done) };
         let Some(server) = &mut machine.server else { return Ok(Answer::Done) };
         machine.disk.wal.fork(timeline);
-        machine.disk.was_writable = true;
+        // A promotion comes after the consistent point.
+        (machine.disk.was_writable, machine.disk.is_inconsistent) = (true, false);
         (server.in_recovery, server.primary_epoch, server.promotes_at) = (false, epoch, None);
         (server.files.upstream, server.primary_since) = (None, machine.disk.wal.end);
         (server.streaming, server.report) = (false, None);
