@@ -6,17 +6,14 @@ export PATH := $(CURDIR)/target/tools/bin:$(PATH)
 
 .PHONY: help demo tour build release image images dist docs check test test-deploy compat lint supply perf compare idle jepsen takeover long
 
-# Like a cluster from `howdah init`. `howdah demo` itself keeps the default on which existing scripts rely.
-DEMO_ARGS = $(if $(findstring --synchronous-mode,$(ARGS)),,--synchronous-mode quorum) $(ARGS)
-
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.* ## /\1\t/p' Makefile | expand -t 13
 
 demo: build ## start a local cluster of three PostgreSQL servers; Ctrl-C stops it
-	./target/debug/howdah demo $(DEMO_ARGS)
+	./target/debug/howdah demo $(ARGS)
 
 tour: build ## run the demo with five faults, and measure the outages
-	./target/debug/howdah demo --tour $(DEMO_ARGS)
+	./target/debug/howdah demo --tour $(ARGS)
 
 build: ## build target/debug/howdah
 	@tools/needs build postgres

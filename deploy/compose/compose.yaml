@@ -15,7 +15,6 @@ x-howdah: &howdah
     HOWDAH_BACKUP_PORT: "8432" # any key of this section turns backups on; by default, they go to /backups
     HOWDAH_RAFT_MEMBERS: n1, n2, n3
     HOWDAH_TLS_EXTRA_HOSTS: proxy, localhost
-    HOWDAH_BOOTSTRAP_DCS_SYNCHRONOUS_MODE: quorum
 
 services:
   n1:

@@ -104,7 +104,7 @@ pooler:
     requests: { cpu: 20m, memory: 32Mi }
 
 backup:
-  # s3://BUCKET/PATH turns backups on. For other stores, add their credentials with `config.backup` and `extraVolumes`.
+  # s3://BUCKET/PATH turns backups on, and `false` off again. For other stores, add their credentials with `config.backup` and `extraVolumes`.
   destinationPath: ""
   endpointURL: ""
   region: ""
@@ -116,9 +116,10 @@ backup:
     # Uses the role of the service account or of the node instead.
     inheritFromIAMRole: false
   schedule: "0 2 * * *"
+  # If one of the next three is empty, the cluster keeps its value. At first, that is `never`, `never` and `30d`.
   fullSchedule: ""
   drill: ""
-  retentionPolicy: 30d
+  retentionPolicy: ""
   compression: zstd
   # With AES256, the cluster generates a key, unless encryptionKey names one. `howdah backup key` prints it.
   encryption: none

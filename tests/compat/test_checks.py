@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from howdah_compat.breaks import BREAKS, without
+from howdah_compat.breaks import BREAKS, NEW_DEFAULTS, without
 from howdah_compat.chart import check_chart, read_chart
 from howdah_compat.checksums import compare_checksums
 from howdah_compat.command_line import check_command_line
@@ -73,6 +73,8 @@ class RecordedFilesTest(ChecksTest):
         for words, pattern in BREAKS.items():
             self.assertIn(f"`{words}`", steps)
             self.assertTrue(without(recorded, pattern) != recorded, f"{words} is no break")
+        for words in NEW_DEFAULTS:
+            self.assertIn(f"`{words}`", notes)
 
     def test_changed_files_are_detected(self) -> None:
         with scratch_directory() as directory:

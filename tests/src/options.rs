@@ -10,7 +10,7 @@ pub struct Options {
     pub witness: bool,
     /// Duration of the lease in seconds.
     pub ttl: u64,
-    /// `None` stands for the choice of `howdah init`: `quorum` for three or more servers, and `off` otherwise.
+    /// With `None`, the file has neither this key nor, unless `is_strict`, `synchronous_mode_strict`.
     pub synchronous_mode: Option<String>,
     /// The value of `synchronous_mode_strict`.
     pub is_strict: bool,
@@ -36,7 +36,7 @@ impl Options {
         Self { synchronous_mode: Some(mode.to_owned()), is_strict, ..Self::default() }
     }
 
-    /// What a file without `synchronous_mode` gives: asynchronous replication, and failovers that wait for the lease.
+    /// Asynchronous replication, and failovers that wait for the lease.
     pub fn asynchronous() -> Self {
         Self::synchronous("off", false)
     }
@@ -45,7 +45,7 @@ impl Options {
     pub fn of_new_cluster() -> Self {
         let log = std::env::var("HOWDAH_LOG").unwrap_or_else(|_| "info,openraft=off".to_owned());
         let env = [("HOWDAH_LOG".to_owned(), log)].into();
-        Self { has_small_servers: false, env, ..Self::synchronous("quorum", false) }
+        Self { has_small_servers: false, env, ..Self::default() }
     }
 
     /// Adds entries to `bootstrap.dcs`.
@@ -67,15 +67,21 @@ impl Options {
     }
 
     fn mode(&self) -> &str {
-        let of_init = if self.members >= 3 { "quorum" } else { "off" };
-        self.synchronous_mode.as_deref().unwrap_or(of_init)
+        self.synchronous_mode.as_deref().unwrap_or("quorum")
     }
 
     /// The entries of `bootstrap.dcs`.
     pub(crate) fn settings(&self) -> String {
-        let (Self { ttl, is_strict, dcs, .. }, mode) = (self, self.mode());
-        let strict = if *is_strict { ", synchronous_mode_strict: true" } else { "" };
-        format!("ttl: {ttl}, synchronous_mode: {mode}{strict}{dcs}")
+        let Self { ttl, is_strict, dcs, .. } = self;
+        let mode = match self.synchronous_mode.as_deref() {
+            None if *is_strict => ", synchronous_mode_strict: true".to_owned(),
+            None => String::new(),
+            Some("off") => ", synchronous_mode: off".to_owned(),
+            Some(mode) => {
+                format!(", synchronous_mode: {mode}, synchronous_mode_strict: {is_strict}")
+            }
+        };
+        format!("ttl: {ttl}{mode}{dcs}")
     }
 }
 

@@ -22,7 +22,7 @@ fn demo_tour_succeeds() -> Result<()> {
     let test_env = TestEnv::new("tour")?;
     let (out, err) = (test_env.dir.join("out.json"), test_env.dir.join("err.log"));
     let mut child = Command::new(&test_env.howdah)
-        .args(["demo", "--tour", "--synchronous-mode", "quorum", "-o", "json", "--dir"])
+        .args(["demo", "--tour", "-o", "json", "--dir"])
         .arg(test_env.dir.join("demo"))
         .env("HOWDAH_POSTGRESQL_BIN_DIR", &test_env.bin_dir)
         .stdin(Stdio::null())

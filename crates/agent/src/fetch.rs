@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use howdah_backup::worker::election;
+use howdah_core::cluster::ChangeKind;
 use howdah_core::cluster::plans::fetch::{Donor, Fetch};
+use howdah_core::level::V0_7_0;
 use howdah_core::member::host::Answer;
 use howdah_core::text::Diagnostic;
 use howdah_pgdata::files::{self, IoContext as _};
@@ -77,6 +79,38 @@ async fn receive_piece(
     let request = agent.fetch_wal(donor.data_id, piece.timeline, piece.range.clone());
     receive(request, (&mut file, &incoming.path(piece)), limit, &what).await?;
     Ok(incoming.complete(piece, file).await?)
+}
+
+/// Before the winner of an election is promoted, it asks the previous leader for the unlogged tables, if that member has voted
+/// with the same WAL. They exist if it was stopped cleanly, for example together with all others.
+pub async fn unlogged_tables(context: &Context) {
+    /// A leader that has failed must not delay its successor.
+    const LIMIT: Duration = Duration::from_millis(250);
+    let node = &context.node;
+    let state = node.state();
+    let Some(change) = state.changes.back().filter(|change| change.kind == ChangeKind::Election)
+    else {
+        return;
+    };
+    let Some(from) =
+        change.from.as_ref().filter(|from| **from != node.me && state.feature_level >= V0_7_0)
+    else {
+        return;
+    };
+    let position = |name: &howdah_core::MemberName| {
+        change
+            .verdicts
+            .iter()
+            .find(|verdict| verdict.member == *name)
+            .map(|verdict| verdict.position)
+    };
+    if position(from).is_some()
+        && position(from) == position(&node.me)
+        && let Err(why) =
+            howdah_operations::unlogged::fetch(node, &context.postgres, from, LIMIT).await
+    {
+        tracing::info!("{why}");
+    }
 }
 
 /// Called when the member leads or streams, because an election can close while WAL is still arriving.

@@ -7,11 +7,14 @@
 
 use std::time::Instant;
 
+use howdah_core::level::V0_7_0;
 use howdah_core::member::host::Answer;
-use howdah_core::status::{ClusterView, MemberState};
+use howdah_core::message::size;
+use howdah_core::status::{ClusterView, MemberState, UnloggedTables};
 use howdah_core::{Ballot, Epoch, MemberName, Position};
 use howdah_node::NodeHandle;
 use howdah_pgdata::data::control::{ClusterControlState, ControlData};
+use howdah_pgdata::data::unlogged;
 use howdah_pgdata::failpoint;
 use howdah_postgres::actions::{end_sessions, stop};
 use howdah_postgres::error::RequestError;
@@ -52,9 +55,72 @@ pub async fn run(
         return Err(RequestError::Failed(format!("PostgreSQL was killed, because {why}")));
     }
     failpoint::point("HandOver", "stopped");
-    let end = shutdown_end(context).await?;
-    let ballot = Box::new(target_ballot(context, to, end).await?);
-    Ok(Answer::HandedOver { end: end.lsn, ballot })
+    let end = tokio::time::timeout(timings.checks_failed, shutdown_end(context)).await;
+    let end =
+        end.map_err(|_| RequestError::Failed("the data directory does not answer".into()))??;
+    let (ballot, carried) = tokio::join!(
+        target_ballot(context, to, end),
+        while_progressing(carry_unlogged(context, to, must_stop))
+    );
+    match carried {
+        Err(why) if must_stop => {
+            tracing::warn!(%why, "handing over without the unlogged tables, which will be empty")
+        }
+        other => other?,
+    }
+    Ok(Answer::HandedOver { end: end.lsn, ballot: Box::new(ballot?) })
+}
+
+/// The copy can take any time, during which the leader keeps its lease.
+async fn while_progressing(
+    copy: impl Future<Output = Result<(), RequestError>>,
+) -> Result<(), RequestError> {
+    let mut copy = std::pin::pin!(copy);
+    loop {
+        let before = unlogged::steps();
+        match tokio::time::timeout(unlogged::SILENCE_LIMIT, &mut copy).await {
+            Ok(result) => return result,
+            Err(_) if unlogged::steps() > before => {}
+            Err(_) => {
+                return Err(RequestError::Failed(
+                    "the copy of the unlogged tables makes no progress".into(),
+                ));
+            }
+        }
+    }
+}
+
+/// Lets the target fetch the files of the unlogged tables.
+async fn carry_unlogged(
+    context: &Context,
+    to: &MemberName,
+    must_stop: bool,
+) -> Result<(), RequestError> {
+    let node = &context.node;
+    let state = node.state();
+    // The previous release does not know the request.
+    if state.members.get(to).is_none_or(|member| member.feature_level < V0_7_0) {
+        return Ok(());
+    }
+    // An operator who fences the leader can wait.
+    let is_urgent = must_stop && !state.fenced.contains(&node.me);
+    let check_size = |megabytes| match is_urgent && UnloggedTables::copy_seconds(megabytes) > 0 {
+        true => Err(RequestError::Failed(format!(
+            "their copy of {} would take too long",
+            size(megabytes << 20)
+        ))),
+        false => Ok(()),
+    };
+    check_size(context.postgres.checks.unlogged_tables().map_or(0, |tables| tables.megabytes))?;
+    let Some(kept) = context.postgres.keep_unlogged().await? else { return Ok(()) };
+    check_size(kept.bytes() >> 20)?;
+    let mut target = node.remote(to).map_err(|why| RequestError::Failed(why.to_string()))?;
+    tokio::select! {
+        taken = target.take_unlogged(&node.me) => taken.map_err(|why| RequestError::Failed(format!("{to} {why}"))),
+        () = node.until(|view| view.recent_status(to).is_none().then_some(())) => {
+            Err(RequestError::Failed(format!("{to} has become unreachable")))
+        }
+    }
 }
 
 /// Makes the proxies hold new connections until the job ends, and waits for those of all reachable members, and for the

@@ -39,7 +39,7 @@ impl Cluster for KnownCluster {
         self.0.record_incident(incident, howdah_node::clock::wall());
     }
 
-    fn record_slot(&self, command: howdah_core::cluster::command::RecordSlot) {
+    fn record_slot(&self, command: howdah_core::cluster::command::Command) {
         // The regular check repeats it, so it need not wait for a majority.
         if self.0.log.status().quorum {
             self.0.record(command);

@@ -93,8 +93,11 @@ pub(super) fn check_agreement(
 pub(super) fn would_block_commits(view: &ClusterView<'_>, new: &Settings) -> bool {
     let members = view.state.members.keys().filter(|name| view.may_acknowledge(name));
     let standbys = members.count().saturating_sub(1);
-    let blocks =
-        |settings: &Settings| settings.is_strict() && standbys < settings.sync_policy().count;
+    let has_spare = view.leader().is_some_and(|leader| view.state.has_spare_standby(leader));
+    let blocks = |settings: &Settings| {
+        let by_default = settings.is_strict_unset() && has_spare && standbys == 0;
+        by_default || settings.is_always_strict() && standbys < settings.sync_policy().count
+    };
     blocks(new) && !blocks(&view.state.settings)
 }
 

@@ -141,11 +141,11 @@ pub enum ProfileArg {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum SyncArg {
     /// Commits do not wait.
-    #[default]
     Off,
     /// Commits wait for one standby, which Howdah chooses.
     On,
     /// Commits wait for any one of the standbys.
+    #[default]
     Quorum,
 }
 

@@ -54,8 +54,7 @@ impl<'a> At<'a> {
         }
     }
 
-    /// Comments often leave a key without a value. To read that as "none" would drop slots, or turn synchronous replication
-    /// off.
+    /// Comments often leave a section or a list without a value. To read that as "none" would drop all slots, for example.
     fn with_value(&self) -> Result<&Self> {
         match self.value {
             Value::Null => self.error("is empty; write its value, or remove the key"),
@@ -165,9 +164,10 @@ fn settings(section: &At<'_>) -> Result<Value> {
             .error("is empty, which would reset all settings; write them, or remove the key");
     }
     let mut open = section.entries()?;
-    while let Some((_, at)) = open.pop() {
-        // A parameter without a value has always meant PostgreSQL's default.
-        if at.with_value()?.value.is_object() && at.key != "settings.postgresql.parameters" {
+    while let Some((name, at)) = open.pop() {
+        let has_several_values =
+            ["slots", "backup", "postgresql", "parameters", "pg_hba"].contains(&name.as_str());
+        if has_several_values && at.with_value()?.value.is_object() && name == "postgresql" {
             open.extend(at.entries()?);
         }
     }

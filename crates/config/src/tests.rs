@@ -69,7 +69,13 @@ fn a_written_default_changes_nothing() {
         assert_eq!(format!("{config:?}"), format!("{plain:?}"), "{}", key.path);
         assert_eq!(config.values.0, plain.values.0, "{}", key.path);
     }
-    assert_eq!(plain.bootstrap.settings, howdah_core::Settings::default());
+    let of_today = howdah_core::Settings {
+        synchronous_mode: howdah_core::cluster::sync::Mode::Quorum,
+        not_strict: howdah_core::cluster::settings::NotStrict::Unset,
+        asynchronous_subscriptions: Some([].into()),
+        ..howdah_core::Settings::default()
+    };
+    assert_eq!(plain.bootstrap.settings, of_today);
 }
 
 #[test]

@@ -8,3 +8,4 @@ pub mod queries;
 pub mod runner;
 pub mod scheduler;
 pub mod tokens;
+pub mod unlogged;

@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
+use futures::TryStreamExt as _;
 use howdah_core::{MemberName, Timeline, WallTime};
 use howdah_node::{LocalCommand, clock};
 use howdah_postgres::actions::fetch_wal::{self, Piece};
@@ -204,6 +205,42 @@ impl Peer for PeerService {
         };
         let opened = fetch_wal::open(postgres, &piece).await;
         Ok(Response::new(parts_of(opened.map_err(|why| Status::not_found(why.to_string()))?)))
+    }
+
+    type FetchUnloggedStream = FileParts;
+
+    async fn fetch_unlogged(&self, request: Request<peer::UnloggedRequest>) -> Answer<FileParts> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        let postgres = self
+            .local
+            .postgres
+            .as_ref()
+            .ok_or_else(|| Status::failed_precondition("it has no data"))?;
+        let parts = crate::unlogged::send(postgres)
+            .await
+            .map_err(|why| Status::not_found(why.to_string()))?;
+        Ok(Response::new(Box::pin(parts.map_ok(|bytes| FilePart { bytes }).map_err(Status::from))))
+    }
+
+    async fn take_unlogged(&self, request: Request<peer::UnloggedRequest>) -> Answer<TaskResponse> {
+        let peer::UnloggedRequest { scope, member, source } = request.into_inner();
+        self.check_target(&scope, &member)?;
+        let node = &self.local.node;
+        let postgres = self
+            .local
+            .postgres
+            .as_ref()
+            .ok_or_else(|| Status::failed_precondition("it has no data"))?;
+        let fetched = crate::unlogged::fetch(
+            node,
+            postgres,
+            &MemberName(source),
+            node.timings().target_catch_up,
+        )
+        .await;
+        fetched
+            .map(|()| Response::new(TaskResponse::default()))
+            .map_err(|why| Status::aborted(why.to_string()))
     }
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {

@@ -51,3 +51,14 @@ pub fn point(request: &str, stage: &str) {
         _ => {}
     }
 }
+
+/// Whether a test wants PostgreSQL without Howdah's library, to show that it notices that.
+#[cfg(feature = "fault-injection")]
+pub fn omits_library() -> bool {
+    std::env::var_os("HOWDAH_TEST_WITHOUT_LIBRARY").is_some()
+}
+
+#[cfg(not(feature = "fault-injection"))]
+pub const fn omits_library() -> bool {
+    false
+}

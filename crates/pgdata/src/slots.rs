@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use howdah_core::cluster::settings::PermanentSlot;
 use howdah_core::member::cascade;
 use howdah_core::{ClusterState, Lsn, MemberName};
+use howdah_os::volume::Space;
 
 use crate::files::{self, FileError, IoContext as _};
 use crate::session::{Session, SessionError, Slot};
@@ -39,6 +40,19 @@ pub fn slot_name(member: &MemberName) -> String {
     let room = MAX_NAME - PREFIX.len() - HASH_SUFFIX;
     let fitted: String = fitted.take(room).collect();
     format!("{PREFIX}{fitted}_{:08x}", crc32fast::hash(name.as_bytes()))
+}
+
+/// How much WAL the slot of a member retains by default, and any slot on a volume that is getting full.
+pub fn usual_limit_mb(volume_mb: Option<u64>) -> u64 {
+    const MOST_MB: u64 = 8192;
+    volume_mb.map_or(MOST_MB, |mb| MOST_MB.min(mb / 4))
+}
+
+/// Whether the volume of `pg_wal` can keep more WAL for the user's slots. The rest of the volume must last until the
+/// checkpoint that removes this WAL has ended.
+pub fn has_room(volume: &Space) -> bool {
+    const MOST_SPARE_BYTES: u64 = 32 << 30;
+    volume.free_bytes >= MOST_SPARE_BYTES.min(volume.total_bytes / 5)
 }
 
 pub fn is_of_member(slot: &Slot) -> bool {

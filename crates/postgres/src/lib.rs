@@ -15,6 +15,7 @@ pub mod diagnosis;
 pub mod error;
 #[doc(hidden)]
 pub mod fuzzing;
+mod library;
 pub mod local;
 pub mod log_copy;
 pub mod probes;

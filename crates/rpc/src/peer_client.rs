@@ -162,6 +162,31 @@ impl RemoteMember {
         Ok(FileParts(self.client.fetch_wal(request).await.map_err(|why| cause(&why))?.into_inner()))
     }
 
+    fn unlogged_request(&self, source: &MemberName) -> crate::peer::UnloggedRequest {
+        crate::peer::UnloggedRequest {
+            scope: self.scope.clone(),
+            member: self.name.0.clone(),
+            source: source.0.clone(),
+        }
+    }
+
+    /// The unlogged relations of its last clean shutdown as a primary.
+    pub async fn fetch_unlogged(&mut self) -> Result<FileParts, Diagnostic> {
+        let request = self.unlogged_request(&self.name);
+        Ok(FileParts(
+            self.client.fetch_unlogged(request).await.map_err(|why| cause(&why))?.into_inner(),
+        ))
+    }
+
+    /// Returns when the member has fetched those of `source`.
+    pub async fn take_unlogged(&mut self, source: &MemberName) -> Result<(), Diagnostic> {
+        self.client
+            .take_unlogged(self.unlogged_request(source))
+            .await
+            .map(drop)
+            .map_err(|why| cause(&why))
+    }
+
     /// A member that does not respond may have reloaded its configuration nevertheless.
     pub async fn reload(&mut self, limit: Duration) -> Result<Reloaded, ReloadError> {
         let request = ReloadRequest { scope: self.scope.clone(), member: self.name.0.clone() };

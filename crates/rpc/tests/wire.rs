@@ -114,8 +114,9 @@ fn renamed_and_removed_fields_are_detected() {
 }
 
 /// String fields of the messages between members. They contain names, addresses, states and settings.
-const IDENTIFIERS: [&str; 18] = [
+const IDENTIFIERS: [&str; 19] = [
     "scope",
+    "source",
     "member",
     "address",
     "leader_address",

@@ -22,7 +22,7 @@ bootstrap:
     # Without `ttl: 30`, a failover takes 5 s instead of 30. `loop_wait` and `retry_timeout` are not needed.
     maximum_lag_on_failover: 1048576
     master_start_timeout: 300
-    synchronous_mode: false
+    # Without `synchronous_mode: false`, a failover loses no acknowledged commit.
     postgresql:
       use_pg_rewind: true
       use_slots: true

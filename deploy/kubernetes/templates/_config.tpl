@@ -50,7 +50,7 @@ backup:
   {{- if .encryptionKey }}
   encryption_key_file: /run/secrets/howdah/encryptionKey
   {{- end }}
-  {{- with .second }}
+  {{- with and (.second).destinationPath .second }}
   second:
     {{- include "howdah.store" (list . "second.") | nindent 4 }}
     {{- range $key, $value := dict "schedule" .schedule "full_schedule" .fullSchedule "drill" .drill "retention_policy" .retentionPolicy }}
@@ -91,8 +91,12 @@ s3_credentials:
 {{- $settings := deepCopy .Values.settings }}
 {{- with .Values.backup }}
   {{- if .destinationPath }}
-    {{- $_ := set $settings "backup" (merge (dig "backup" dict $settings) (dict "schedule" .schedule
-      "full_schedule" (.fullSchedule | default "never") "drill" (.drill | default "never") "retention_policy" .retentionPolicy)) }}
+    {{- /* The leader keeps the retention and the schedules that are omitted here. */}}
+    {{- $backup := dig "backup" dict $settings }}
+    {{- range $key, $value := dict "schedule" .schedule "full_schedule" .fullSchedule "drill" .drill "retention_policy" .retentionPolicy }}
+      {{- if and $value (not (hasKey $backup $key)) }}{{ $_ := set $backup $key $value }}{{ end }}
+    {{- end }}
+    {{- $_ := set $settings "backup" $backup }}
   {{- end }}
 {{- end }}
 {{- with .Values.standbyOf }}
@@ -101,10 +105,8 @@ s3_credentials:
     {{- $_ := set $settings "standby_cluster" (merge (dig "standby_cluster" dict $settings) $source) }}
   {{- end }}
 {{- end }}
-{{- /* A single server has no standby for which commits could wait, and should not report that as a problem. */}}
-{{- if and (eq (int .Values.instances) 1) (empty (.Values.site).peers) }}{{ $_ := set $settings "synchronous_mode" "off" }}{{ end }}
 {{- /* A CPU limit can stop the guard together with the sessions, for longer than the default permits. */}}
-{{- $isSynchronous := not (has $settings.synchronous_mode (list "off" false nil)) }}
+{{- $isSynchronous := not (has $settings.synchronous_mode (list "off" false)) }}
 {{- $hasOwnTimes := or (hasKey $settings "failover_after") $settings.ttl $settings.failover_delay .Values.config.profile }}
 {{- if and ((.Values.resources).limits).cpu $isSynchronous (not $hasOwnTimes) }}
   {{- $_ := set $settings "failover_after" "3s" }}
@@ -146,7 +148,9 @@ s3_credentials:
 {{/* Both parts and the settings, for the Job that checks them. */}}
 {{- define "howdah.howdah.yml" -}}
 {{- $config := merge (include "howdah.podConfig" . | fromJson) (include "howdah.members.yml" . | fromJson) }}
-{{- $_ := set $config.bootstrap "dcs" (include "howdah.settings" . | fromJson) }}
+{{- $settings := include "howdah.settings" . | fromJson }}
+{{- range $name, $slot := $settings.slots }}{{ if kindIs "invalid" $slot }}{{ $_ := unset $settings.slots $name }}{{ end }}{{ end }}
+{{- $_ := set $config.bootstrap "dcs" $settings }}
 {{- toPrettyJson $config }}
 {{- end }}
 

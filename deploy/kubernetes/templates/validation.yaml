@@ -20,7 +20,7 @@
 {{- if and (eq (int $v.instances) 1) $v.witness.enabled }}
   {{- fail "a witness is of no use to one instance; set witness.enabled=false, or instances=2" }}
 {{- end }}
-{{- if and $v.settings.synchronous_mode_strict (not (has $v.settings.synchronous_mode (list "off" false nil)))
+{{- if and $v.settings.synchronous_mode_strict (not (has $v.settings.synchronous_mode (list "off" false)))
   (le (int $v.instances) (int ($v.settings.synchronous_node_count | default 1))) }}
   {{- fail "commits would wait for more standbys than exist; raise instances, or turn settings.synchronous_mode_strict off" }}
 {{- end }}
@@ -44,7 +44,7 @@
       {{- fail (print $path ".s3Credentials needs either accessKeyId and secretAccessKey, or inheritFromIAMRole") }}
     {{- end }}
   {{- end }}
-  {{- if .second }}
+  {{- if and .second (ne (toString .second.destinationPath) "false") }}
     {{- if not (and .destinationPath .second.destinationPath) }}
       {{- fail "backup.second needs both backup.destinationPath and backup.second.destinationPath" }}
     {{- end }}
@@ -73,6 +73,15 @@
   {{- $installed := fromJson . }}
   {{- if or (ne ($installed.site | default "main") (include "howdah.site" $)) (ne ($installed.joins | default $name) (include "howdah.scope" $)) }}
     {{- fail "site.name and site.joins cannot be changed; keep them, or install another release" }}
+  {{- end }}
+{{- end }}
+{{- with (dig "data" "howdah.yml" "{}" (lookup "v1" "ConfigMap" $namespace $name) | fromJson).backup }}
+  {{- $stores := dict "backup" (list . $v.backup) "backup.second" (list (.second | default dict) ($v.backup.second | default dict)) }}
+  {{- range $path, $both := $stores }}
+    {{- $wanted := (last $both).destinationPath }}
+    {{- if and (first $both).destination_path (not $wanted) (not (kindIs "bool" $wanted)) (not (kindIs "bool" $v.backup.destinationPath)) }}
+      {{- fail (printf "%[1]s.destinationPath is missing, so these backups would stop; keep it, or set %[1]s.destinationPath=false" $path) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 {{- with $v.standbyOf }}

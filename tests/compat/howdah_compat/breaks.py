@@ -1,4 +1,4 @@
-"""What the next release removes from the contract of the previous one.
+"""What the next release removes from, or changes in, the contract of the previous one.
 
 The release notes must name each break, with its upgrade step. `test_checks.py` checks that.
 """
@@ -12,9 +12,18 @@ from howdah_compat.contract import Contract
 BREAKS = {
     "--door": r"dsn --door( 5000)?",
     "howdah_door_*": r"howdah_door_\w+",
+    "howdah_proxy_traps_total": "howdah_proxy_traps_total",
     "howdah.peer.v1": r"howdah\.peer\.v1\."
     r"(Status\.(reason|troubles|writes_wait)|(Reinit|Restart)Response\.reason)",
     "howdah.raft.v1": r"howdah\.raft\.v1\.JoinResponse\.reason",
+}
+
+# The words in the release notes, the place of the default in the contract, and the new default.
+NEW_DEFAULTS: dict[str, tuple[tuple[str, ...], str | None]] = {
+    "--synchronous-mode off": (("commands", "demo", "options", "--synchronous-mode", "default"), "quorum"),
+    "synchronous_mode: off": (("configuration", "bootstrap.dcs.synchronous_mode", "default"), "quorum"),
+    "synchronous_mode_strict: false": (("configuration", "bootstrap.dcs.synchronous_mode_strict", "default"), None),
+    "retentionPolicy": (("chart", "defaults", "backup", "retentionPolicy"), ""),
 }
 
 
@@ -33,4 +42,9 @@ def without(value: Any, pattern: str) -> Any:
 
 def without_breaks(contract: Contract) -> Contract:
     remaining: Contract = without(contract, "|".join(f"(?:{one})" for one in BREAKS.values()))
+    for (*path, key), default in NEW_DEFAULTS.values():
+        place: Any = remaining
+        for step in path:
+            place = place[step]
+        place[key] = default
     return remaining

@@ -14,6 +14,8 @@ from howdah_compat.process import ClusterError, Program, poll, scratch_directory
 START_LIMIT = 300
 # The lease and the timers of Raft are long enough for a busy machine.
 TIMERS = ("--profile", "default", "--ttl", "10")
+# The upgrade step of the release notes.
+AS_RECORDED = ("--synchronous-mode", "off")
 
 
 class Roles(NamedTuple):
@@ -71,7 +73,7 @@ def demo_cluster(program: Program) -> Iterator[DemoCluster]:
     """Starts a cluster, and makes it the one that the commands of `program` connect to."""
     with scratch_directory() as directory:
         output, log = directory / "demo.json", directory / "demo.log"
-        command = ["demo", "--dir", str(directory / "demo"), *TIMERS, "-o", "json"]
+        command = ["demo", "--dir", str(directory / "demo"), *TIMERS, *AS_RECORDED, "-o", "json"]
         with output.open("w") as stdout, log.open("w") as stderr:
             process = subprocess.Popen(
                 [program.binary, *command],

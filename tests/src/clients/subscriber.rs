@@ -14,7 +14,7 @@ pub const HAS_SLOT: &str = "SELECT count(*) = 1 FROM pg_replication_slots s WHER
     AND confirmed_flush_lsn IS NOT NULL AND wal_status <> 'lost' \
     AND (NOT pg_is_in_recovery() OR to_jsonb(s) ->> 'synced' IS DISTINCT FROM 'false')";
 const PORT: u16 = 5432;
-const SETTINGS: &str = "-c listen_addresses= -c shared_buffers=16MB -c fsync=off -c wal_retrieve_retry_interval=500ms \
+const SETTINGS: &str = "-c listen_addresses= -c shared_buffers=16MB -c fsync=off -c wal_level=logical -c wal_retrieve_retry_interval=500ms \
     -c wal_receiver_timeout=10s -c wal_receiver_status_interval=1s";
 
 /// What the primary needs before the slot is created.
@@ -27,6 +27,8 @@ pub struct Subscriber {
     dir: PathBuf,
     /// A query for the number and the checksum of the rows.
     digest: String,
+    /// A query for all rows.
+    rows: String,
 }
 
 impl Subscriber {
@@ -48,7 +50,8 @@ impl Subscriber {
         let digest = format!(
             "SELECT count(*), md5(string_agg({column}::text, ',' ORDER BY {column})) FROM {table}"
         );
-        let subscriber = Self { test_env, dir, digest };
+        let subscriber =
+            Self { test_env, dir, digest, rows: format!("SELECT {column} FROM {table}") };
         let (hosts, ports): (Vec<_>, Vec<_>) =
             cluster.members.iter().map(|it| (it.host.as_str(), it.pg_port.to_string())).unzip();
         subscriber.psql(&format!("CREATE TABLE {table} ({column} bigint)"))?;
@@ -63,7 +66,44 @@ impl Subscriber {
     }
 
     pub fn psql(&self, sql: &str) -> Result<String> {
-        printed(&mut self.test_env.psql_command(&self.dir, PORT, sql))
+        printed(&mut self.psql_command(sql))
+    }
+
+    pub fn psql_command(&self, sql: &str) -> std::process::Command {
+        self.test_env.psql_command(&self.dir, PORT, sql)
+    }
+
+    /// Creates the table `feed` on both sides, and lets the cluster subscribe to it without any option.
+    pub fn publish_feed(&self, leader: &crate::Member) -> Result<()> {
+        self.psql(
+            "CREATE TABLE feed (id bigserial PRIMARY KEY); CREATE PUBLICATION feed FOR TABLE feed",
+        )?;
+        leader.psql("CREATE TABLE feed (id bigint PRIMARY KEY)")?;
+        let source =
+            format!("host={} port={PORT} user=postgres dbname=postgres", self.dir.display());
+        leader
+            .psql(&format!("CREATE SUBSCRIPTION feed CONNECTION '{source}' PUBLICATION feed"))
+            .map(drop)
+    }
+
+    /// Like [`Self::has_rows_of`], but it may have further rows.
+    pub async fn has_at_least_rows_of(
+        &self,
+        primary: impl Fn(&str) -> Result<String>,
+    ) -> Result<u64> {
+        wait_for("the subscriber has the primary's rows", || async {
+            let (expected, found) = (primary(&self.rows)?, self.psql(&self.rows)?);
+            let found: std::collections::BTreeSet<&str> = found.lines().collect();
+            let missing: Vec<&str> = expected.lines().filter(|row| !found.contains(row)).collect();
+            ensure!(
+                missing.is_empty(),
+                "{} rows are missing, such as {:?}",
+                missing.len(),
+                missing.first()
+            );
+            Ok(expected.lines().count() as u64)
+        })
+        .await
     }
 
     /// Waits until it has exactly the rows of the server that `primary` queries, and returns their number.

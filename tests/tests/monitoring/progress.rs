@@ -3,6 +3,7 @@
 use std::process::Stdio;
 
 use anyhow::{Result, ensure};
+use howdah_tests::clients::subscriber::wait_for_copies;
 use howdah_tests::cluster::PASSWORD;
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::test_env::wait_for;
@@ -23,7 +24,10 @@ async fn archiver_consumer_and_standby_that_hang_are_named() -> Result<()> {
     cluster.start_all().await?;
     let index = cluster.leader().await?;
     let (leader, standby) = (&cluster.members[index], &cluster.members[(index + 1) % 3]);
-    leader.psql("SELECT pg_create_logical_replication_slot('consumer', 'test_decoding')")?;
+    leader.psql("SELECT pg_create_logical_replication_slot('cdc', 'test_decoding')")?;
+    // Before PostgreSQL 17, the standbys restart to load their copies.
+    wait_for_copies(&cluster).await?;
+    cluster.settle().await?;
     leader.psql("ALTER ROLE tester REPLICATION")?;
     leader.psql("ALTER DATABASE template1 SET default_transaction_read_only = on")?;
     let mut consumer = cluster.test_env.postgres_command("pg_recvlogical");
@@ -32,11 +36,11 @@ async fn archiver_consumer_and_standby_that_hang_are_named() -> Result<()> {
         leader.host, leader.pg_port
     );
     consumer
-        .args(["--start", "-S", "consumer", "-f", "/dev/null", "-d", &dsn])
+        .args(["--start", "-S", "cdc", "-f", "/dev/null", "-d", &dsn])
         .env("PGPASSWORD", PASSWORD);
     let consumer = KillOnDrop(consumer.stderr(Stdio::null()).spawn()?);
     until_shown("t", || {
-        leader.psql("SELECT active FROM pg_replication_slots WHERE slot_name = 'consumer'")
+        leader.psql("SELECT active FROM pg_replication_slots WHERE slot_name = 'cdc'")
     })
     .await?;
     leader.signal(consumer.0.id().try_into()?, Signal::SIGSTOP)?;

@@ -37,9 +37,6 @@ async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
     let subscriber = Subscriber::start(cluster, "t", "id")?;
     superuser_gets(leader, "SELECT active FROM pg_replication_slots WHERE slot_name = 'cdc'", "t")
         .await?;
-    output_contains(cluster, &["doctor"], "consumers can miss changes: cdc").await?;
-    let text = refusal(cluster, &["drill", "switchover", "--yes"])?;
-    ensure!(text.contains("would lose the logical slots cdc"), "{text}");
     edit_config(cluster, &["--set", &format!("slots={}", subscriber::SLOTS)])?;
     subscriber::wait_for_copies(cluster).await?;
     cluster.settle().await?;
@@ -65,12 +62,10 @@ async fn permanent_slots_follow_the_leader() -> Result<()> {
     let leader = cluster.leader().await?;
     let [old, new] = [0, 1].map(|nth| &cluster.members[(leader + nth) % 3]);
     superuser_gets(new, NAMES, &format!("backup {}", slots_except(&cluster, new))).await?;
-    let position = old.psql("CREATE UNLOGGED TABLE cache (); SELECT pg_current_wal_flush_lsn()")?;
+    let position = old.psql("CREATE TABLE cache (); SELECT pg_current_wal_flush_lsn()")?;
     old.psql(&format!("SELECT pg_replication_slot_advance('backup', '{position}')"))?;
     let subscriber = adopt_slot(&cluster, old).await?;
     slot_is_past(new, "backup", &position).await?;
-    output_contains(&cluster, &["switchover", "--dry-run"], "unlogged table postgres.public.cache")
-        .await?;
     if needs_level {
         let text = refusal(&cluster, &["edit-config", "--yes", "-p", "wal_level=replica"])?;
         ensure!(text.contains("the slot cdc needs"), "{text}");

@@ -118,6 +118,10 @@ impl ControlLoop {
                 .checks
                 .with_statistics(|statistics| statistics.server.as_ref()?.untuned_memory_mb),
             withheld_variables: howdah_guard::environment::withheld_libpq_variables(),
+            written: howdah_config::cluster::file_mentions(
+                &context.node.configured(),
+                &context.node.state(),
+            ),
             delays: None,
             clients: postgres
                 .checks

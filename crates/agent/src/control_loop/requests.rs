@@ -125,6 +125,7 @@ async fn run(context: &Context, request: HostRequest) -> Result<Answer, RequestE
         HostRequest::UseCopy { keep_old } => copy::use_copy(postgres, keep_old).await?,
         HostRequest::BlockClients => return promote::block_clients(postgres).await,
         HostRequest::Promote { epoch, from, timeline } => {
+            Box::pin(fetch::unlogged_tables(context)).await;
             return promote::promote(postgres, epoch, from, timeline).await;
         }
         HostRequest::PreparePrimary { epoch } => admit_clients::prepare(postgres, epoch).await?,

@@ -5,6 +5,7 @@ pub mod distance;
 pub mod last_commit;
 pub mod member_addresses;
 pub mod member_record;
+pub mod new_defaults;
 pub mod passwords;
 pub mod reachability;
 pub mod room;

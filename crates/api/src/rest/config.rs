@@ -39,6 +39,12 @@ pub(super) async fn edit(
             "send, for example, {\"ttl\": 10}",
         ));
     }
+    // A script that sends back what `GET /config` has shown does not mean to fix a value that follows the members.
+    let state = node.state();
+    let repeats = document.get(cluster::STRICT) == Some(&state.shown_strict().into());
+    if replace && repeats && state.settings.is_strict_unset() {
+        document.insert(cluster::STRICT.to_owned(), Value::Null);
+    }
     let mut warnings = Vec::new();
     if !document.is_empty() {
         check_permission(caller)?;

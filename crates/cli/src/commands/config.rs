@@ -339,6 +339,17 @@ pub(super) fn document(json: &str) -> Result<serde_json::Value, Failure> {
         .map_err(|error| Failure::Error(format!("the member's answer is not valid JSON: {error}")))
 }
 
+/// The settings without the values that follow from the members, so that a replacement does not fix them.
+pub(super) fn written_document(
+    config: &howdah_rpc::control::GetConfigResponse,
+) -> Result<serde_json::Value, Failure> {
+    let mut written = document(&config.json)?;
+    if let Some(keys) = written.as_object_mut() {
+        keys.retain(|key, _| !config.derived_keys.contains(key));
+    }
+    Ok(written)
+}
+
 fn for_people(verdict: &Verdict, is_of_proxy: bool) -> String {
     let mut text = String::new();
     for error in &verdict.errors {

@@ -250,7 +250,7 @@ fn ending(
                 text += &format!(
                     "\nFor the way back, run at the source: BEGIN READ WRITE; CREATE SUBSCRIPTION {WAY_BACK} CONNECTION \
                      '...' PUBLICATION {WAY_BACK}, {WAY_BACK}_inserts WITH (create_slot = false, copy_data = false, slot_name = '{}'); COMMIT;\n\
-                     Make this slot permanent, or a change of leader loses it; see \"The way back\" in docs/migrate.md.",
+                     Until then, the slot keeps WAL here; see \"The way back\" in docs/migrate.md.",
                     way_back_slot(migration.id)
                 );
             }

@@ -87,6 +87,9 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
     } else if sequence.steps.iter().any(leader_restarts) && args.scheduled.is_none() {
         super::switchover::show_discarded_work(global.output, &mut reached).await?;
     }
+    if args.agents && reached.status.feature_level < howdah_core::level::V0_7_0 {
+        super::act::say_lines(global.output, &reached.status.new_defaults())?;
+    }
     confirm(&question, &Confirm::Yes, args.yes)?;
     if let Some(When(Some(at_ms))) = args.scheduled {
         return add_to_schedule(global, args, &mut reached, &sequence, at_ms).await;

@@ -94,8 +94,8 @@ pub(crate) async fn run(
     console.say("\nThe tour begins; a client writes continuously")?;
     if layout.mode == SyncArg::Off {
         console.say(
-            "This cluster replicates asynchronously, so a failover waits until the lease has expired. With\n\
-             `--synchronous-mode quorum`, which `howdah init` chooses, it takes about a second and loses no write.",
+            "This cluster replicates asynchronously, so a failover waits until the lease has expired. Without\n\
+             `--synchronous-mode off`, it takes about a second and loses no write.",
         )?;
     }
     let writer = Writer::start(layout).await?;

@@ -171,9 +171,10 @@ fn slots(config: &Config, running: &Running) -> Vec<Finding> {
         };
         let remedy =
             format!("write `{name}: {{type: logical, database: {database}, plugin: {plugin}}}`");
-        if defined != Some(&PermanentSlot::Logical { database, plugin }) {
+        // Howdah copies a logical slot that has no definition.
+        if defined.is_some_and(|defined| *defined != PermanentSlot::Logical { database, plugin }) {
             let what = format!(
-                "lacks the logical slot {name} of this server, so a change of leader can lose it"
+                "defines the slot {name} differently from this server, so a change of leader can lose it"
             );
             found.push(config.warning(KEY, &what, &remedy));
         }

@@ -8,7 +8,8 @@ use howdah_core::Settings;
 use howdah_pgdata::conf::hba::may_admit_other_machines;
 use serde_json::{Map, Value as Json, json};
 
-use super::{changes, document};
+use super::{MODE, STRICT, SUBSCRIPTIONS, changes, document, omissions};
+use crate::desired::remove_nulls;
 use crate::schema::error::{ConfigError, Finding};
 use crate::schema::parameters;
 use crate::schema::reader::{Origin, Report, Section};
@@ -29,7 +30,7 @@ const MAX_NAME_BYTES: usize = 200;
 pub enum Edit {
     /// Sections are merged, other values are replaced, and null removes a key (RFC 7386).
     Patch(Json),
-    /// Keys that are missing get their defaults.
+    /// Keys that are missing get their defaults, unless that is a [risk](super::Change::risk). Null removes a key in any case.
     Replace(Json),
     /// The settings of an earlier version.
     Restore(Box<Settings>),
@@ -51,13 +52,13 @@ pub fn edit(
     edit: Edit,
     config: Option<&Config>,
 ) -> Result<Edited, Vec<Finding>> {
+    let is_replacement = matches!(edit, Edit::Replace(_));
+    let is_untouched =
+        |key| matches!(&edit, Edit::Patch(patch) if !omissions::mentions(patch, key));
+    let (keeps_mode, keeps_strict) = (is_untouched(MODE), is_untouched(STRICT));
+    let keeps_subscriptions = is_untouched(SUBSCRIPTIONS);
     let mut wanted = match edit {
         Edit::Patch(patch) => merged(document(current), with_usual_names(patch)),
-        // Before version 0.5.0, these lines were in the members' files. Documents for such clusters do not repeat them, and would
-        // lock all clients out.
-        Edit::Replace(new) if current.pg_hba == super::INITIAL_HBA => {
-            merged(json!({ "postgresql": { "pg_hba": current.pg_hba } }), with_usual_names(new))
-        }
         Edit::Replace(new) => with_usual_names(new),
         // An earlier version neither undoes a promotion nor causes one.
         Edit::Restore(mut settings) => {
@@ -69,8 +70,26 @@ pub fn edit(
     };
     check_limits(&wanted, current)?;
     restore_secrets(&mut wanted, current);
+    let mut kept = Vec::new();
+    if is_replacement {
+        let as_written = read(&merged(json!({}), wanted.clone()), current, None).0;
+        kept = omissions::keep(&mut wanted, current, &as_written);
+        remove_nulls(&mut wanted);
+    }
     let known = read(&document(current), current, config).1;
     let (mut settings, mut findings) = read(&wanted, current, config);
+    findings.extend(reports_of_kept(&kept));
+    // A change of other keys does not confirm an inherited value.
+    if keeps_mode {
+        settings.is_off_written = current.is_off_written;
+    }
+    if keeps_strict {
+        settings.not_strict = current.not_strict;
+    }
+    if keeps_subscriptions {
+        settings.asynchronous_subscriptions.clone_from(&current.asynchronous_subscriptions);
+        settings.inherits_subscriptions = current.inherits_subscriptions;
+    }
     // Another spelling is no change.
     for (name, value) in &mut settings.parameters {
         if let Some(old) = current
@@ -85,6 +104,17 @@ pub fn edit(
     let (errors, warnings): (Vec<_>, Vec<_>) =
         findings.into_iter().partition(|finding| finding.fails_check);
     if errors.is_empty() { Ok(Edited { settings, warnings }) } else { Err(errors) }
+}
+
+fn reports_of_kept(keys: &[String]) -> Vec<Finding> {
+    let report = Report::new(PathBuf::new(), BTreeMap::new());
+    for key in keys {
+        let remedy = format!(
+            "write its value; to give it up, write null, or run `howdah edit-config -s {key}=null`"
+        );
+        report.warn(&Place::Whole, key, "is omitted, and keeps its value", &remedy);
+    }
+    report.into_findings().1
 }
 
 /// Comes before the other checks, whose time grows with the input. What the cluster has already may stay.
@@ -350,16 +380,19 @@ pub fn from_yaml(name: &Path, text: &str) -> Result<Json, ConfigError> {
 
 /// Adds a value to a patch. `key` is a path such as `postgresql.parameters.auto_explain.log_format`.
 pub fn patch_for(patch: &mut Json, key: &str, value: Json) {
-    let key = key.strip_prefix(PREFIX).unwrap_or(key);
-    let steps: Vec<&str> =
-        key.splitn(if key.starts_with(PARAMETERS) { 3 } else { 8 }, '.').collect();
-    let place = steps.into_iter().fold(patch, |at, step| {
+    let place = steps(key).into_iter().fold(patch, |at, step| {
         if !at.is_object() {
             *at = json!({});
         }
         &mut at[step]
     });
     *place = value;
+}
+
+/// The name of a parameter can contain dots.
+pub(super) fn steps(key: &str) -> Vec<&str> {
+    let key = key.strip_prefix(PREFIX).unwrap_or(key);
+    key.splitn(if key.starts_with(PARAMETERS) { 3 } else { 8 }, '.').collect()
 }
 
 #[cfg(test)]

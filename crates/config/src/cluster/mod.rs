@@ -1,34 +1,39 @@
 //! The cluster-wide settings as a document with Patroni's names and units, for `/config`, `show-config` and `edit-config`.
 
 pub(crate) mod edit;
+mod inherited;
+mod omissions;
 mod overruled;
 mod risks;
 mod stored;
 
+use howdah_core::cluster::settings::NotStrict;
 use howdah_core::{ClusterState, Settings};
 use serde_json::{Value, json};
 
 use crate::explain;
 use crate::schema::secret::{NOT_SHOWN, is_private_parameter};
 use crate::sections::Config;
+pub use crate::sections::document::{MODE, STRICT, SUBSCRIPTIONS, shown, values};
 use crate::sections::document::{differing_keys, document};
-pub use crate::sections::document::{shown, values};
 pub use edit::{Edit, Edited, edit, from_yaml, patch_for};
+pub use inherited::file_mentions;
 pub use stored::{FromStore, for_store, from_store};
 
 /// The settings without their secrets, and maintenance mode. Durations are in seconds, sizes in bytes.
 pub fn to_json(state: &ClusterState) -> Value {
-    with_pause(shown(&state.settings), state)
+    in_force(shown(&state.settings), state)
 }
 
 /// Like [`to_json`], for a user without the role admin.
 pub fn to_public_json(state: &ClusterState) -> Value {
     let mut settings = state.settings.clone();
     hide_private_parameters(&mut settings);
-    with_pause(shown(&settings), state)
+    in_force(shown(&settings), state)
 }
 
-fn with_pause(mut config: Value, state: &ClusterState) -> Value {
+fn in_force(mut config: Value, state: &ClusterState) -> Value {
+    config[STRICT] = json!(state.shown_strict());
     if state.pause_wanted {
         config["pause"] = json!(true);
     }
@@ -76,13 +81,25 @@ pub struct Change {
 pub fn changes(old: &Settings, new: &Settings) -> Vec<Change> {
     let mut before = values(&shown(old));
     let mut after = values(&shown(new));
+    let mut keys = differing_keys(&document(old), &document(new));
+    for (key, is_confirmed) in [
+        (MODE, old.inherits_off() && new.is_off_written),
+        (STRICT, old.inherits_not_strict() && new.not_strict == NotStrict::Written),
+        (SUBSCRIPTIONS, old.inherits_subscriptions && !new.inherits_subscriptions),
+    ] {
+        if is_confirmed && !keys.iter().any(|other| other == key) {
+            before.entry(key.to_owned()).or_default().push_str(" (inherited)");
+            keys.push(key.to_owned());
+        }
+    }
+    keys.sort();
     let change = |key: String| Change {
         old: before.remove(&key),
         new: after.remove(&key),
         needs_restart: explain::needs_postgresql_restart(&key),
         key,
     };
-    differing_keys(&document(old), &document(new)).into_iter().map(change).collect()
+    keys.into_iter().map(change).collect()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The changes of settings that lower safety, or that destroy something. A file causes them by omitting a key, too.
+//! The changes of settings that lower safety, or that destroy something. A document cannot cause them by omitting a key.
 
 use super::Change;
 
@@ -19,7 +19,7 @@ impl Change {
             lines.filter(|line| line.split_whitespace().skip(4).any(|word| word == "trust")).count()
         };
         if let Some(slot) = key.strip_prefix("slots.").and_then(|rest| rest.strip_suffix(".type")) {
-            return new.is_none().then(|| {
+            return old.is_some().then(|| {
                 format!("the slot {slot} is dropped, and its consumer loses its position")
             });
         }
@@ -27,6 +27,9 @@ impl Change {
             "synchronous_mode" if is_off(new) => "a failover can lose acknowledged commits",
             "synchronous_mode_strict" if is_off(new) => {
                 "commits continue without a synchronous standby"
+            }
+            "synchronous_mode_strict" if old == Some("true") => {
+                "with fewer than two standbys, commits continue without a synchronous one"
             }
             "synchronous_node_count" if number(new) < number(old) => {
                 "fewer standbys have each commit"
@@ -37,9 +40,29 @@ impl Change {
             "synchronous_commit" if is_off(new) || new == Some("local") => {
                 "a crash or a failover can lose commits"
             }
+            "synchronous_commit" if old == Some("remote_apply") => {
+                "a reader on a synchronous standby may not see its own commit"
+            }
+            "wal_level" if old.is_some_and(|level| level.eq_ignore_ascii_case("logical")) => {
+                "logical replication stops"
+            }
+            "max_slot_wal_keep_size" | "wal_keep_size" | "max_replication_slots"
+                if new.is_none() =>
+            {
+                "the consumer of a slot may lose its position"
+            }
+            "asynchronous_subscriptions"
+                if new.map(|names| names.lines().count())
+                    > old.map(|names| names.lines().count()) =>
+            {
+                "a failover can lose rows that these subscriptions have received"
+            }
             "use_slots" if is_off(new) => "a standby that falls behind needs a new copy",
             "archive_mode" | "archive_command" | "archive_library" if stops && old.is_some() => {
                 "WAL may no longer be archived"
+            }
+            "backup.drill" if stops && old.is_some_and(|schedule| schedule != "never") => {
+                "backups may no longer be tested"
             }
             "backup.schedule" | "backup.full_schedule"
                 if stops && old.is_some_and(|schedule| schedule != "never") =>
@@ -72,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn omitted_keys_are_risks_and_added_ones_are_not() {
+    fn weaker_values_are_risks_and_stronger_ones_are_not() {
         let safe = "{synchronous_mode: quorum, synchronous_mode_strict: true, synchronous_node_count: 2, \
                     slots: {cdc: {type: physical}}}";
         let expected = [
@@ -81,8 +104,9 @@ mod tests {
             "synchronous_mode_strict: commits continue without a synchronous standby",
             "synchronous_node_count: fewer standbys have each commit",
         ];
-        assert_eq!(risks(safe, "ttl: 6"), expected);
-        assert!(risks("ttl: 6", safe).is_empty());
+        let weak = "{synchronous_mode: off, synchronous_mode_strict: false}";
+        assert_eq!(risks(safe, weak), expected);
+        assert!(risks(weak, safe).is_empty());
         let open = risks("ttl: 6", "postgresql: {pg_hba: [host all all all trust]}");
         assert_eq!(open, ["postgresql.pg_hba: clients can log in without a password"]);
     }

@@ -1,17 +1,35 @@
 //! The cluster-wide settings that are kept with the backups, and which of them a cluster from such a backup gets.
 
 use howdah_core::Settings;
+use howdah_core::cluster::settings::NotStrict;
 use serde_json::{Value, json};
 
-use super::{Edit, INITIAL_HBA, document, edit, patch_for};
+use super::{Edit, INITIAL_HBA, MODE, STRICT, document, edit, patch_for};
 use crate::schema::value::joined;
 use crate::sections::Config;
 
 const HBA: &str = "postgresql.pg_hba";
+/// Lists the keys whose `off` or `false` a user has written. Before 0.7.0, a missing key was stored with these values.
+const WRITTEN: &str = "written";
 
 /// The settings in the form of `show-config`, but with their secrets.
 pub fn for_store(settings: &Settings) -> String {
-    format!("{:#}\n", document(&Settings { standby_cluster: None, ..settings.clone() }))
+    let mut stored = document(&Settings {
+        standby_cluster: None,
+        asynchronous_subscriptions: settings
+            .asynchronous_subscriptions
+            .clone()
+            .filter(|_| !settings.inherits_subscriptions),
+        ..settings.clone()
+    });
+    let written =
+        [(MODE, settings.is_off_written), (STRICT, settings.not_strict == NotStrict::Written)];
+    let written: Vec<&str> =
+        written.into_iter().filter_map(|(key, is_written)| is_written.then_some(key)).collect();
+    if !written.is_empty() {
+        stored[WRITTEN] = json!(written);
+    }
+    format!("{stored:#}\n")
 }
 
 #[derive(Debug)]
@@ -31,9 +49,22 @@ pub fn from_store(
     text: &str,
     servers: usize,
 ) -> Result<FromStore, serde_json::Error> {
-    let stored: Value = serde_json::from_str(text)?;
+    let mut stored: serde_json::Map<String, Value> = serde_json::from_str(text)?;
     let mut values = Vec::new();
     let mut left_out = Vec::new();
+    let written = stored.remove(WRITTEN).unwrap_or_default();
+    let is_written = |key| written.as_array().is_some_and(|keys| keys.contains(&json!(key)));
+    if stored.get(STRICT) == Some(&json!(false)) && !is_written(STRICT) {
+        stored.remove(STRICT);
+    }
+    if stored.get(MODE) == Some(&json!("off")) && !is_written(MODE) && !is_set(config, MODE) {
+        stored.remove(MODE);
+        left_out.push((
+            MODE.to_owned(),
+            "`off` was the default of an earlier release, and can lose commits".to_owned(),
+        ));
+    }
+    let stored = Value::Object(stored);
     for (key, value) in split("", &stored).into_iter().filter(|(key, _)| !is_set(config, key)) {
         match why_unfit(&key, &value, &stored, servers) {
             Some(why) => left_out.push((key, why.to_owned())),
@@ -90,7 +121,7 @@ fn concerns(path: &str, key: &str) -> bool {
 
 fn why_unfit(key: &str, value: &Value, stored: &Value, servers: usize) -> Option<&'static str> {
     let standbys_needed = stored["synchronous_node_count"].as_u64().unwrap_or(1);
-    if key == "synchronous_mode_strict" && *value == true && servers as u64 <= standbys_needed {
+    if key == STRICT && *value == true && servers as u64 <= standbys_needed {
         return Some("commits would wait, because the new cluster has too few standbys");
     }
     (key.starts_with("slots.") && value["type"] == "logical")
@@ -138,7 +169,16 @@ mod tests {
         assert_eq!((&settings.pg_hba, settings.slots.len()), (&old.pg_hba, 1));
         let mut keys: Vec<&str> = left_out.iter().map(|(key, _)| key.as_str()).collect();
         keys.sort_unstable();
-        assert_eq!(keys, ["slots.cdc", "synchronous_mode_strict"]);
+        assert_eq!(keys, ["slots.cdc", "synchronous_mode", "synchronous_mode_strict"]);
+    }
+
+    #[test]
+    fn only_written_values_can_lose_commits_in_the_new_cluster() {
+        let restored = |old| from_store(&config("{}"), &for_store(&old), 3).unwrap().settings;
+        assert_eq!(restored(Settings::default()), config("{}").bootstrap.settings);
+        let chosen =
+            config("{synchronous_mode: off, synchronous_mode_strict: false}").bootstrap.settings;
+        assert_eq!(restored(chosen.clone()), chosen);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use howdah_core::cluster::settings::NotStrict;
 use howdah_core::cluster::sync::Mode;
 use howdah_core::ids::millis;
 use howdah_core::{Profile, Settings, Timings};
@@ -134,6 +135,12 @@ pub(crate) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
     dcs.resolved("ttl", units::written(ttl));
     // As in Patroni, -1 means that any lag is accepted.
     let limits_sync_lag = dcs.value::<String>(SYNC_LAG).trim() != "-1";
+    let synchronous_mode = match dcs.value::<String>("synchronous_mode").as_str() {
+        "off" => Mode::Off,
+        "on" => Mode::On,
+        _ => Mode::Quorum,
+    };
+    let strict: Option<bool> = dcs.get("synchronous_mode_strict");
     let settings = Settings {
         ttl_ms: millis(ttl),
         profile,
@@ -151,14 +158,20 @@ pub(crate) fn read_settings(dcs: &Section<'_>, profile: Profile) -> Settings {
         use_slots: postgresql.value("use_slots"),
         parameters: parameters::read(&postgresql.section("parameters")),
         pg_hba: hba::lines(&postgresql, "pg_hba"),
-        synchronous_mode: match dcs.value::<String>("synchronous_mode").as_str() {
-            "quorum" => Mode::Quorum,
-            "on" => Mode::On,
-            _ => Mode::Off,
+        synchronous_mode,
+        is_off_written: synchronous_mode == Mode::Off,
+        synchronous_mode_strict: strict == Some(true),
+        not_strict: match strict {
+            None => NotStrict::Unset,
+            Some(false) => NotStrict::Written,
+            Some(true) => NotStrict::default(),
         },
-        synchronous_mode_strict: dcs.value("synchronous_mode_strict"),
         synchronous_node_count: dcs.value("synchronous_node_count"),
         maximum_lag_on_syncnode_bytes: limits_sync_lag.then(|| dcs.size(SYNC_LAG)).flatten(),
+        asynchronous_subscriptions: Some(
+            dcs.list(document::SUBSCRIPTIONS).into_iter().map(|(name, _)| name).collect(),
+        ),
+        inherits_subscriptions: false,
         slots: slots::read(dcs),
         backup: crate::sections::backup::read_cluster_wide(dcs),
         standby_cluster: crate::sections::standby_cluster::read(dcs),
@@ -212,12 +225,16 @@ fn warn_about_weak_commits(
     parameters: &BTreeMap<String, String>,
     mode: Mode,
 ) {
-    const NAME: &str = "synchronous_commit";
-    let is_weak = |value: &String| {
-        boolean(value) != Some(true) && !value.eq_ignore_ascii_case("remote_apply")
-    };
-    if mode != Mode::Off && parameters.get(NAME).is_some_and(is_weak) {
+    if mode != Mode::Off && has_weak_commits(parameters) {
         let what = "is raised to `on` with synchronous_mode, because a failover could lose commits";
-        postgresql.section("parameters").warn(NAME, what, "write on or remote_apply");
+        let remedy = "write on or remote_apply, or accept that loss with `synchronous_mode: off`";
+        postgresql.section("parameters").warn("synchronous_commit", what, remedy);
     }
+}
+
+/// Whether these parameters let commits return before a standby has flushed them.
+pub(crate) fn has_weak_commits(parameters: &BTreeMap<String, String>) -> bool {
+    parameters.get("synchronous_commit").is_some_and(|value| {
+        boolean(value) != Some(true) && !value.eq_ignore_ascii_case("remote_apply")
+    })
 }

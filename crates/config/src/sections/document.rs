@@ -10,6 +10,10 @@ use super::standby_cluster;
 use crate::schema::secret::{shown_parameter, without_secrets};
 use crate::schema::value::joined;
 
+pub const MODE: &str = "synchronous_mode";
+pub const STRICT: &str = "synchronous_mode_strict";
+pub const SUBSCRIPTIONS: &str = "asynchronous_subscriptions";
+
 /// The settings without their secrets.
 pub fn shown(settings: &Settings) -> Value {
     let parameters = settings.parameters.iter();
@@ -35,7 +39,6 @@ pub(crate) fn document(settings: &Settings) -> Value {
         "maximum_lag_on_failover": settings.maximum_lag_on_failover_bytes,
         "primary_start_timeout": seconds(settings.primary_start_timeout_ms),
         "synchronous_mode": settings.synchronous_mode.to_string(),
-        "synchronous_mode_strict": settings.synchronous_mode_strict,
         "synchronous_node_count": settings.synchronous_node_count,
         "postgresql": {
             "use_pg_rewind": settings.use_pg_rewind,
@@ -43,6 +46,14 @@ pub(crate) fn document(settings: &Settings) -> Value {
             "parameters": settings.parameters,
         },
     });
+    if !settings.is_strict_unset() {
+        config[STRICT] = json!(settings.synchronous_mode_strict);
+    }
+    if let Some(names) =
+        settings.asynchronous_subscriptions.as_ref().filter(|names| !names.is_empty())
+    {
+        config[SUBSCRIPTIONS] = json!(names);
+    }
     if !settings.pg_hba.is_empty() {
         config["postgresql"]["pg_hba"] = json!(settings.pg_hba);
     }

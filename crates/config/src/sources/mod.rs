@@ -59,7 +59,15 @@ pub(super) enum Replacement {
 /// The section `settings` of a file for `howdah apply`.
 pub(super) fn settings_to_apply(file: Option<&Path>) -> Result<Option<Node>, ConfigError> {
     let Some(file) = file else { return Ok(None) };
-    Ok(read_file(file.to_owned())?.parse()?.remove(&["settings"]).map(|entry| entry.node))
+    let mut root = read_file(file.to_owned())?.parse()?;
+    // In that file, `null` drops a slot.
+    let slots = root.at(&["settings", "slots"]).map(Node::entries).unwrap_or_default();
+    let dropped =
+        slots.iter().filter(|slot| matches!(slot.node.value, crate::schema::value::Value::Null));
+    for name in dropped.map(|slot| slot.key.clone()).collect::<Vec<_>>() {
+        root.remove(&["settings", "slots", &name]);
+    }
+    Ok(root.remove(&["settings"]).map(|entry| entry.node))
 }
 
 /// The sources of a configuration.

@@ -319,7 +319,9 @@ impl ClusterView<'_> {
                 LeftBehind::Slots(_) | LeftBehind::UnknownWith(_) => Precondition::LogicalSlots,
                 LeftBehind::SlotsWith(..) => Precondition::SlotCopies,
                 LeftBehind::WalWith(..) => Precondition::PhysicalSlots,
-                LeftBehind::Unlogged(_) => Precondition::UnloggedTables,
+                LeftBehind::Unlogged(_) | LeftBehind::LargeUnlogged(_) => {
+                    Precondition::UnloggedTables
+                }
             };
             check(subject, CheckDetail::LeftBehind(lost), None)
         };

@@ -90,7 +90,7 @@ impl ClusterState {
         let confirms = |name: &MemberName| {
             name != leader && !self.fenced.contains(name) && self.may_confirm_for(leader, name)
         };
-        self.settings.is_strict() && !running.any(confirms)
+        self.is_strict_for(leader) && !running.any(confirms)
     }
 
     /// The state after this recovery, and the winner of its election if the survivors' WAL ends at these positions.

@@ -150,7 +150,7 @@ impl ClusterView<'_> {
     fn standbys_remain(&self, after: &ClusterState, changes: &Changes) -> Option<Check> {
         let is_missed =
             |name: &MemberName| self.may_acknowledge(name) || self.state.must_keep(name);
-        if !after.settings.is_strict() || !changes.removed.iter().any(is_missed) {
+        if !after.is_strict() || !changes.removed.iter().any(is_missed) {
             return None;
         }
         let staying = after.members.keys().filter(|name| !after.is_leaving(name));

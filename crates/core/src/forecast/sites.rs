@@ -117,8 +117,11 @@ impl<'a> ClusterView<'a> {
             Some(SiteRefusal::VotersAreMoving)
         } else {
             let has_too_few = state.servers_at(site).filter(acknowledges).count() < needed;
-            (state.settings.is_strict() && has_too_few)
-                .then_some(SiteRefusal::TooFewStandbys(needed))
+            let is_strict = match &candidate {
+                Some(candidate) => state.is_strict_for(candidate),
+                None => state.settings.is_always_strict(),
+            };
+            (is_strict && has_too_few).then_some(SiteRefusal::TooFewStandbys(needed))
         };
         checks.push(about_site(site, refusal));
         (checks, candidate)

@@ -28,7 +28,7 @@ pub enum WalSource {
 pub fn may_have_copies(state: &ClusterState) -> bool {
     let history = &state.settings_history;
     let previous = history.versions.iter().rev().nth(1);
-    state.settings.has_logical_slots()
+    state.kept_slots().any(|(_, slot)| slot.is_logical())
         || previous.is_some_and(|version| version.settings.has_logical_slots())
         || history.slots.values().any(
             |slot| matches!(slot, SlotState::Removed { definition, .. } if definition.is_logical()),

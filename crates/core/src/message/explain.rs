@@ -206,8 +206,10 @@ fn synchronous(state: &ClusterState) -> Option<String> {
 
 /// The text for a cluster in which `synchronous_mode` is on, but no standby is synchronous.
 fn without_standbys(state: &ClusterState) -> String {
-    let commits = if state.settings.synchronous_mode_strict {
+    let commits = if state.is_strict() {
         "Commits wait until a standby is synchronous".to_owned()
+    } else if state.leader.as_ref().is_some_and(|record| state.is_only_server(&record.holder)) {
+        return "There is no standby for which commits could wait.".to_owned();
     } else {
         let mode = state.settings.synchronous_mode;
         format!("Replication is asynchronous, although synchronous_mode is {mode}")

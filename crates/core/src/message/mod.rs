@@ -45,6 +45,9 @@ pub(crate) fn user_name(who: &str) -> &str {
     without_role.rsplit_once(" (").map_or(who, |(name, _)| name)
 }
 
+/// The one step out of a strict wait.
+pub const WITHOUT_STANDBY: &str = "to continue with only one copy of new commits, run `howdah edit-config -s synchronous_mode_strict=false`";
+
 impl std::fmt::Display for Quorum {
     /// `n2, n3`, or `1 of n2, n3` if not all of them are needed.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

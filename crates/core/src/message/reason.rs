@@ -341,10 +341,14 @@ fn synchronous(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::AwaitsFlush(commits) => {
             write!(f, "waiting for {commits} to flush all earlier WAL")
         }
-Reason::QuorumAwaitsCheckpoint => f.write_str("completing a checkpoint, after which commits wait for the synchronous standbys"),
+        Reason::QuorumAwaitsCheckpoint => f.write_str(
+            "completing a checkpoint, after which commits wait for the synchronous standbys",
+        ),
         Reason::AwaitsStandbys => f.write_str("waiting for a standby to stream"),
-        Reason::BlocksWrites => f.write_str(
-            "writes are blocked: no synchronous standby is available, and synchronous_mode_strict is on",
+        Reason::BlocksWrites => write!(
+            f,
+            "writes are blocked until a standby is synchronous; {}",
+            super::WITHOUT_STANDBY
         ),
         Reason::SwitchesToAsynchronous(why) => {
             write!(f, "switching to asynchronous replication: {why}")

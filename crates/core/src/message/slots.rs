@@ -2,9 +2,6 @@ use std::fmt::{Display, Formatter, Result};
 
 use crate::status::{LeftBehind, UnloggedTables};
 
-/// Without a lease, PostgreSQL starts in recovery (rule S6), which resets unlogged tables.
-const ALSO_EMPTIED: &str = "; a fence of the leader or a stop of its service has the same effect";
-
 impl Display for LeftBehind {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
@@ -30,15 +27,17 @@ impl Display for LeftBehind {
                     "{member} does not report its copies of the slots, so they may be lost if it takes over"
                 )
             }
-            Self::Unlogged(UnloggedTables { count: 1, example }) => {
-                write!(f, "the unlogged table {example} is empty on the new leader{ALSO_EMPTIED}")
-            }
-            Self::Unlogged(UnloggedTables { count, example }) => {
-                write!(
-                    f,
-                    "{count} unlogged tables, such as {example}, are empty on the new leader{ALSO_EMPTIED}"
-                )
-            }
+            Self::Unlogged(UnloggedTables { example, .. }) => write!(
+                f,
+                "unlogged tables, such as {example}, are empty on the new leader until all members have this version"
+            ),
+            Self::LargeUnlogged(UnloggedTables { example, megabytes, .. }) => write!(
+                f,
+                "writes pause for about {} s longer while unlogged tables, such as {example}, are copied ({}); if the \
+                 leader's service is stopped, it hands over without them, and they are empty",
+                UnloggedTables::copy_seconds(*megabytes),
+                super::size(megabytes << 20)
+            ),
         }
     }
 }

@@ -156,6 +156,10 @@ impl Turn<'_> {
         if let Some(why) = self.other_is_down() {
             return TurnVerdict::Blocked(why);
         }
+        // A restart in place keeps these tables without a copy.
+        if !takes_over && view.large_unlogged_tables().is_some() {
+            return TurnVerdict::End(Ok(None));
+        }
         let (checks, candidate) = view.switchover_checks(None, takes_over.then_some(member));
         let may_lead = |name: &MemberName| name != leader && state.may_lead(name);
         let can_succeed =

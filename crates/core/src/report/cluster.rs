@@ -213,9 +213,7 @@ impl ClusterView<'_> {
         let mode = self.state.settings.synchronous_mode;
         let commits = match &self.state.sync {
             SyncState::Async { .. } if mode == Mode::Off => return None,
-            SyncState::Async { .. } => {
-                self.state.settings.synchronous_mode_strict.then(CommitQuorum::blocked)
-            }
+            SyncState::Async { .. } => self.state.is_strict().then(CommitQuorum::blocked),
             SyncState::Sync(sync) => Some(sync.elections.commit_quorum()),
         };
         Some(Synchrony { mode, commits })

@@ -99,7 +99,7 @@ impl FailbackWatch {
 }
 
 impl ClusterView<'_> {
-    /// No operator is present who could accept a loss, so the switchover must leave nothing behind but unlogged tables.
+    /// No operator is present who could accept a loss, so the switchover must leave nothing behind. It may take time for unlogged tables.
     fn candidacy(&self, member: &MemberName) -> Candidacy {
         let mut checks = self.switchover_checks(None, Some(member)).0;
         checks.extend(self.collation_check(member));

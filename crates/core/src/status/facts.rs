@@ -77,6 +77,9 @@ pub struct MemberFacts {
     /// `None` without `apply_file`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<FileFacts>,
+    /// Only while the settings have a value that an earlier release may have taken as its default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub written: Option<crate::cluster::plans::new_defaults::FileMentions>,
     /// `None` until its running server was asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<OwnSettings>,

@@ -12,6 +12,17 @@ pub struct UnloggedTables {
     pub count: u64,
     /// `DATABASE.SCHEMA.TABLE`
     pub example: String,
+    /// With their indexes.
+    #[serde(default)]
+    pub megabytes: u64,
+}
+
+impl UnloggedTables {
+    /// An estimate of the time for which a switchover copies them.
+    pub fn copy_seconds(megabytes: u64) -> u64 {
+        const MEGABYTES_PER_SECOND: u64 = 100;
+        megabytes / MEGABYTES_PER_SECOND
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +35,10 @@ pub enum LeftBehind {
     WalWith(MemberName, Vec<String>),
     /// This candidate is too old to report its copies.
     UnknownWith(MemberName),
+    /// Members of the previous release do not carry them.
     Unlogged(UnloggedTables),
+    /// Nothing is lost, but their copy prolongs the pause by a second or more.
+    LargeUnlogged(UnloggedTables),
 }
 
 impl ClusterView<'_> {
@@ -39,8 +53,17 @@ impl ClusterView<'_> {
             .into_iter()
             .filter_map(|name| Some(self.missing_on(name, self.recent_status(name)?)))
             .flatten();
-        let unlogged = leader.facts.unlogged.clone().map(LeftBehind::Unlogged);
+        let unlogged = match self.state.feature_level >= crate::level::V0_7_0 {
+            true => self.large_unlogged_tables().cloned().map(LeftBehind::LargeUnlogged),
+            false => leader.facts.unlogged.clone().map(LeftBehind::Unlogged),
+        };
         not_copied.map(LeftBehind::Slots).into_iter().chain(of_candidates).chain(unlogged).collect()
+    }
+
+    /// The leader's unlogged tables, if a switchover would need a second or more to copy them.
+    pub fn large_unlogged_tables(&self) -> Option<&UnloggedTables> {
+        let tables = self.last_status_of_leader()?.facts.unlogged.as_ref();
+        tables.filter(|tables| UnloggedTables::copy_seconds(tables.megabytes) > 0)
     }
 
     /// The problem of this member if it may become the leader, but could not continue a slot.

@@ -44,6 +44,14 @@ impl WalClock {
         }
     }
 
+    /// How much WAL the server has got in the last `period` before it reached `end`, at least.
+    pub fn bytes_before(&self, end: Lsn, period: Duration) -> u64 {
+        let earlier = &self.samples[..self.samples.partition_point(|(_, reached)| *reached <= end)];
+        let Some((last, _)) = earlier.last() else { return 0 };
+        let first = earlier.iter().rfind(|(at, _)| last.since(*at) >= period).or(earlier.first());
+        first.map_or(0, |(_, reached)| end.bytes_since(*reached))
+    }
+
     /// For how long this server has had WAL after `position`, at least.
     pub fn age(&self, position: Lsn, now: BootInstant) -> Duration {
         let first = self.samples.partition_point(|(_, end)| *end <= position);

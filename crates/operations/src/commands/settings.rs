@@ -6,7 +6,9 @@ use howdah_config::cluster::{self, Change, Edit};
 use howdah_config::{Config, Finding};
 use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::rules::activity::ActivityRequest;
+use howdah_core::cluster::settings::NotStrict;
 use howdah_core::cluster::settings_history::ChangeSettings;
+use howdah_core::level::V0_7_0;
 use howdah_core::status::ClusterView;
 use howdah_core::text::clip;
 use howdah_core::{ClusterState, MemberName, Rejection, Settings};
@@ -93,6 +95,12 @@ pub(super) async fn current(
         version: state.settings_history.version(),
         overrides_json: overrides.to_string(),
         unloaded,
+        derived_keys: state
+            .settings
+            .is_strict_unset()
+            .then(|| cluster::STRICT.to_owned())
+            .into_iter()
+            .collect(),
     }
 }
 
@@ -181,7 +189,9 @@ pub async fn checked(
         cluster::edit(&old, edit, (!config.is_witness).then(|| config.for_present_data()).as_ref())
     };
     let checked = howdah_os::spawn_blocking(check).await;
-    let edited = checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
+    let mut edited =
+        checked.map_err(|_| OperationError::Interrupted)?.map_err(EditError::Invalid)?;
+    let unrecorded = for_level(&mut edited.settings, &state);
     let changes = cluster::changes(&state.settings, &edited.settings);
     if !changes.is_empty() {
         state.admit(ActivityRequest::Settings)?;
@@ -193,12 +203,13 @@ pub async fn checked(
         json: cluster::shown(&edited.settings).to_string(),
         pending_members: Vec::new(),
     };
+    response.warnings.extend(unrecorded);
     response.warnings.extend(strict_warning(&state, &edited.settings));
     if state.settings.failback_after.is_off()
         && !edited.settings.failback_after.is_off()
-        && node.with_view(has_unlogged_tables)
+        && node.with_view(|view| view.large_unlogged_tables().is_some())
     {
-        let warning = "failback_after changes the leader without an operator, which empties the unlogged tables";
+        let warning = "failback_after changes the leader without an operator, and writes pause while the unlogged tables are copied";
         response.warnings.push(warning.to_owned());
     }
     let mut keys = changes.iter().map(|change| change.key.as_str()).collect::<Vec<_>>().join(", ");
@@ -209,6 +220,23 @@ pub async fn checked(
     Ok((response, (!changes.is_empty()).then_some(change)))
 }
 
+/// Members of 0.6.0 cannot store which values are written. Returns a warning if the upgrade would not see the choice.
+fn for_level(settings: &mut Settings, state: &ClusterState) -> Option<String> {
+    if state.feature_level >= V0_7_0 {
+        return None;
+    }
+    let is_repeated = state.settings.inherits_off() && settings.is_off_written
+        || state.settings.inherits_not_strict() && settings.not_strict == NotStrict::Written;
+    settings.is_off_written = false;
+    settings.not_strict = NotStrict::Inherited;
+    settings.asynchronous_subscriptions.take_if(|names| names.is_empty());
+    is_repeated.then(|| {
+        "until all members have this version, the cluster cannot record that `off` or `false` is your choice; to keep \
+         the value, write it below bootstrap.dcs in the file of a member, and run `howdah reload`"
+            .to_owned()
+    })
+}
+
 /// A request that replaces all settings. `expected_version` can be 0.
 pub fn replacement(json: String, expected_version: u64) -> EditConfigRequest {
     EditConfigRequest { json, replace: true, expected_version, ..EditConfigRequest::default() }
@@ -217,7 +245,7 @@ pub fn replacement(json: String, expected_version: u64) -> EditConfigRequest {
 /// Says so if the change makes commits depend on every standby.
 fn strict_warning(state: &ClusterState, new: &Settings) -> Option<String> {
     let needs_all = |settings: &Settings| {
-        settings.is_strict() && state.members.len() <= settings.sync_policy().count + 1
+        settings.is_always_strict() && state.members.len() <= settings.sync_policy().count + 1
     };
     (needs_all(new) && !needs_all(&state.settings)).then(|| {
         "synchronous_mode_strict: commits wait while a standby is down, because the cluster has no spare one"
@@ -288,9 +316,4 @@ async fn until_in_force(node: &NodeHandle, version: u64) -> Vec<String> {
             view.state.members.keys().filter(|name| has_version(view, name) != Some(true));
         pending.map(ToString::to_string).collect()
     })
-}
-
-fn has_unlogged_tables(view: &howdah_core::status::ClusterView<'_>) -> bool {
-    let lost = view.left_behind([]);
-    lost.iter().any(|lost| matches!(lost, howdah_core::status::LeftBehind::Unlogged(_)))
 }

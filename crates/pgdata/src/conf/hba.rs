@@ -143,6 +143,12 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
         put(format!("host all,replication all {network} reject"));
     }
     if mode != HbaMode::ClientsBlocked {
+        for name in &settings.closed_databases {
+            // The file has no way to write some names.
+            let is_plain = !name.contains(char::is_control) && !name.starts_with('/');
+            let name = if is_plain { crate::session::identifier(name) } else { "all".to_owned() };
+            put(format!("local {name} all reject\nhost {name} all all reject"));
+        }
         let defaults = DEFAULT_LINES.into_iter().filter(|_| settings.hba.is_empty());
         for line in defaults.chain(settings.hba.iter().map(String::as_str)) {
             put(single_line("postgresql.pg_hba", line)?.to_owned());

@@ -4,6 +4,7 @@ pub mod adopt;
 pub mod control;
 pub mod datadir;
 pub mod empty_pages;
+mod gist;
 pub mod identity;
 pub mod kept_log;
 pub mod layout;
@@ -16,3 +17,4 @@ pub mod stopped;
 pub mod swap;
 
 pub use side_files::SideFile;
+pub mod unlogged;

@@ -16,6 +16,10 @@ pub enum SideFile {
     MainConf,
     /// The parameters with which PostgreSQL has last started.
     Parameters,
+    /// Howdah's library, for a server that has started without it.
+    Library,
+    /// The databases that clients cannot use until indexes are rebuilt.
+    ClosedDatabases,
     /// Passwords for libpq.
     Passwords,
     /// The proof that the commit quorum is in force.
@@ -64,6 +68,8 @@ impl SideFile {
             Self::Members => ".members",
             Self::MainConf => ".howdah.conf",
             Self::Parameters => ".parameters",
+            Self::Library => ".howdah.so",
+            Self::ClosedDatabases => ".closed",
             Self::Passwords => ".pgpass",
             Self::QuorumProof => ".sync",
             Self::Sockets => ".sock",

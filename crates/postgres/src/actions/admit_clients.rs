@@ -18,6 +18,11 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
     if let Err(why) = postgres.slots.adopt_slots(&postgres.probes.details().logical_slots).await {
         tracing::debug!(%why, "cannot check the permanent slots; the regular checks do so later");
     }
+    if postgres.probes.details().replayed.is_none() {
+        let clock = postgres.probes.with_wal_clock(Clone::clone);
+        postgres.slots.skip_lost_wal(&clock).await?;
+        crate::problems::rebuild::before_clients(postgres).await?;
+    }
     let (role_settings, _) = postgres.configuration.last_written();
     postgres.configuration.write_files(role_settings, HbaMode::Open)?;
     postgres.server.reload().await?;
@@ -28,7 +33,8 @@ pub async fn open(postgres: &LocalPostgres) -> Result<(), RequestError> {
         .await?;
     // The postmaster reads its files before it accepts another connection.
     postgres.sessions.accepts(SESSION_LIMIT).await?;
-    if !postgres.state().settings.slots.is_empty() {
+    let is_newly_open = postgres.checks.is_newly_open.load(std::sync::atomic::Ordering::Relaxed);
+    if is_newly_open || postgres.state().kept_slots().next().is_some() {
         postgres.context.check_now.send_replace(());
     }
     Ok(())

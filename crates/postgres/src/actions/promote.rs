@@ -56,10 +56,14 @@ pub async fn promote(
     );
     let session = session?;
     reserved?;
+    let has_unlogged = postgres.prepare_unlogged(&session).await?;
     failpoint::point("Promote", "reserved");
     postgres.server.leave_recovery(epoch).await?;
     failpoint::point("Promote", "requested");
     let probe = until_promoted(postgres, &session).await?;
+    if has_unlogged {
+        postgres.check_unlogged().await?;
+    }
     let status = postgres.probes.status_from(&probe);
     failpoint::point("Promote", "promoted");
     if status.timeline != timeline {

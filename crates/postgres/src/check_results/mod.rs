@@ -3,8 +3,9 @@
 pub(crate) mod outcomes;
 pub mod statistics;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 
 use howdah_core::cluster::fitness::Findings;
 use howdah_core::status::{Clients, OwnSettings, UnloggedTables};
@@ -28,6 +29,12 @@ pub struct CheckResults {
     pub(crate) tls_files: watch::Sender<TlsFiles>,
     pub(crate) statistics: watch::Sender<Statistics>,
     pub(crate) unlogged: watch::Sender<Option<UnloggedTables>>,
+    /// On the leader: the subscriptions with `synchronous_commit = off`. `None` until it has looked.
+    pub async_subscriptions: watch::Sender<Option<BTreeSet<String>>>,
+    /// The databases whose indexes were built with another collation than this machine's.
+    pub(crate) other_collations: watch::Sender<BTreeSet<String>>,
+    /// The server has just become the primary, and the first check of its databases may still close some.
+    pub(crate) is_newly_open: AtomicBool,
     /// `None` unless the server is a primary that answers.
     pub clients: watch::Sender<Option<ClientActivity>>,
     /// See `MemberFacts::read_only_databases`.

@@ -21,7 +21,7 @@ type AccessRules = (&'static str, SettingSource, Vec<String>);
 
 impl Configuration {
     /// The configured parameters, as far as PostgreSQL starts with them.
-    pub(super) fn parameters(&self) -> BTreeMap<String, String> {
+    pub(crate) fn parameters(&self) -> BTreeMap<String, String> {
         let configured = self.configured_parameters();
         self.fallback.lock().applied_to(configured)
     }
@@ -104,6 +104,12 @@ impl Configuration {
             syncs_slots,
             requires_tls: tls::is_required(&config.postgresql.authentication.connection_options),
             awaited_slots: None,
+            session_libraries: self.session_libraries.lock().clone(),
+            has_room_for_slots: self.has_room_for_slots(),
+            keeps_unlogged: howdah_pgdata::data::unlogged::is_kept(&config.postgresql.data_dir),
+            closed_databases: crate::data_directory::closed::read(&config.postgresql.data_dir)
+                .into_iter()
+                .collect(),
             is_awaited: false,
             standby_silence_s: self.context.timings().standby_silence.as_secs(),
             spare_database: self.sessions.spare_database(),

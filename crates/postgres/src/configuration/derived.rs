@@ -22,6 +22,8 @@ pub struct Derived {
     pub is_awaited: bool,
     /// The leader has no place for this member's slot. Commits may wait for this member, so it streams without one.
     pub lacks_slot: bool,
+    session_libraries: Option<String>,
+    has_room_for_slots: bool,
 }
 
 impl Configuration {
@@ -107,7 +109,16 @@ impl Configuration {
             lacks_slot: state
                 .first_upstream()
                 .is_some_and(|leader| self.context.lacks_slot_on(leader)),
+            session_libraries: self.session_libraries.lock().clone(),
+            has_room_for_slots: self.has_room_for_slots(),
         }
+    }
+
+    /// See `PgSettings::has_room_for_slots`.
+    pub(crate) fn has_room_for_slots(&self) -> bool {
+        let data_dir = &self.context.config.postgresql.data_dir;
+        let volume = howdah_os::volume::Space::of(&data_dir.join("pg_wal"));
+        volume.is_ok_and(|volume| howdah_pgdata::slots::has_room(&volume))
     }
 
     /// Writes the files again if a derived value has changed.

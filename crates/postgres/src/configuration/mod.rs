@@ -52,6 +52,8 @@ pub struct Configuration {
     pub(super) last_derived: Mutex<Option<derived::Derived>>,
     /// The server of the last probe runs with `wal_level = logical`.
     pub(super) has_logical_wal: AtomicBool,
+    /// See `PgSettings::session_libraries`.
+    session_libraries: Mutex<Option<String>>,
     pub(super) addresses: Mutex<MemberAddresses>,
     /// See [`Self::keep_certificates`].
     pub(super) kept_certificates: Mutex<Option<howdah_pki::Paths>>,
@@ -79,6 +81,7 @@ impl Configuration {
             sync_names_known: AtomicBool::new(true),
             last_derived: Mutex::default(),
             has_logical_wal: AtomicBool::new(false),
+            session_libraries: Mutex::default(),
             addresses: Mutex::default(),
             kept_certificates: Mutex::default(),
             refused: Mutex::default(),
@@ -92,6 +95,10 @@ impl Configuration {
     /// How often this agent has changed the files.
     pub(crate) fn write_count(&self) -> u64 {
         self.write_count.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_session_libraries(&self, libraries: Option<String>) {
+        *self.session_libraries.lock() = libraries;
     }
 
     pub(super) fn set_sync_names_known(&self, are_known: bool) {

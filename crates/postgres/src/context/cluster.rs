@@ -35,7 +35,7 @@ pub trait Cluster: Send + Sync {
     /// The slots of another member, a primary, that standbys can copy; `None` if unknown.
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>>;
     /// Proposes the command in the background.
-    fn record_slot(&self, command: howdah_core::cluster::command::RecordSlot);
+    fn record_slot(&self, command: howdah_core::cluster::command::Command);
     /// Records as an event why PostgreSQL is about to be killed.
     fn record_kill(&self, why: String);
     /// Reports the failure of a script as an event, and as a problem until its next success.

@@ -1,6 +1,7 @@
 //! The data directory, and the identity file beside it.
 
 pub mod after_restore;
+pub(crate) mod closed;
 pub(crate) mod oldest_wal;
 pub mod plain_server;
 pub mod restored;

@@ -14,6 +14,7 @@ pub mod first_contents;
 mod first_start;
 mod inspect;
 pub(crate) mod start;
+mod unlogged;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -81,6 +81,11 @@ impl LocalPostgres {
         if let StartAs::Standby { holds_lease } = role {
             self.prepare_standby(holds_lease).await?;
         }
+        match role {
+            StartAs::Standby { .. } => self.keep_unlogged_or_warn().await,
+            _ => self.discard_unlogged().await,
+        }
+        let library = crate::library::before_start(self).await;
         self.configuration.keep_adopted_values().await?;
         self.configuration.judge_parameters().await?;
         // The `synchronous_standby_names` of an earlier server are irrelevant now.
@@ -111,7 +116,7 @@ impl LocalPostgres {
         let request = Request::StartPostgres(StartPostgres {
             program: self.context.install().postgres(),
             args,
-            env: vec![("LC_MESSAGES".into(), "C".into())],
+            env: [("LC_MESSAGES".into(), "C".into())].into_iter().chain(library).collect(),
             cwd: data_dir.clone(),
             log: Some(server_log::postmaster_log(&data_dir)),
             data_dir,

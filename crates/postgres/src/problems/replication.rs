@@ -83,9 +83,9 @@ pub(super) async fn check_retained_wal(
     let age =
         |position: Option<Lsn>| position.map_or(Duration::ZERO, |lsn| postgres.probes.wal_age(lsn));
     let behind = probe.slots.iter().filter(|slot| !slot.active || age(slot.restart) >= SLOT_BEHIND);
-    let retained = behind.filter_map(|slot| {
-        Some((probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?), slot))
-    });
+    let retained_by =
+        |slot: &Slot| Some(probe.flush_lsn.or(probe.replay_lsn)?.bytes_since(slot.restart?));
+    let retained = behind.filter_map(|slot| Some((retained_by(slot)?, slot)));
     let Some((bytes, slot)) = retained
         .max_by_key(|(bytes, slot)| (*bytes, !slot.active))
         .filter(|(bytes, _)| *bytes > HARMLESS_BYTES)
@@ -94,23 +94,35 @@ pub(super) async fn check_retained_wal(
     };
     let space = Space::of(&postgres.data_dir().join("pg_wal")).ok();
     let (free, total) = space.map_or((u64::MAX, 0), |space| (space.free_bytes, space.total_bytes));
-    if !slot.active && free < bytes && free < total / 5 && slots::is_of_member(slot) {
-        if !probe.in_recovery {
-            postgres.context.problems.add(Detector::SlotLost, Problem::SlotLost(slot.name.clone()));
-        }
-        // The next probe creates it again, at the present position.
-        slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
-        // Only a checkpoint removes WAL. It continues after the time limit.
-        let _ = session.checkpoint(Duration::from_secs(1)).await;
+    let needs_room = free < bytes && free < total / 5;
+    if !slot.active && needs_room && slots::is_of_member(slot) {
+        give_up(postgres, session, probe, slot).await?;
         return Ok(None);
     }
     let row = session
         .row("SELECT setting FROM pg_settings WHERE name = 'max_slot_wal_keep_size'")
         .await?;
     // -1 means no limit.
-    let limit_mb = row.value::<u64>(0, "max_slot_wal_keep_size").unwrap_or(u64::MAX);
+    let mut limit_mb = row.value::<u64>(0, "max_slot_wal_keep_size").unwrap_or(u64::MAX);
     let name = slot.name.clone();
     let retained_mb = bytes >> 20;
+    if !postgres.configuration.parameters().contains_key("max_slot_wal_keep_size") {
+        // For the sake of a user's slot, PostgreSQL has no such limit while there is room.
+        let usual_mb = slots::usual_limit_mb(space.map(|space| space.total_bytes >> 20));
+        let exceeds = |slot: &&Slot| retained_by(slot).is_some_and(|bytes| bytes >> 20 > usual_mb);
+        for slot in
+            inactive.filter(|slot| limit_mb > usual_mb && slots::is_of_member(slot)).filter(exceeds)
+        {
+            give_up(postgres, session, probe, slot).await?;
+        }
+        // The room has run out, and the usual limit applies at the next checkpoint.
+        if needs_room && retained_mb > limit_mb {
+            let _ = session.checkpoint(Duration::from_secs(1)).await;
+        }
+        if slots::is_of_member(slot) {
+            limit_mb = limit_mb.min(usual_mb);
+        }
+    }
     let is_near_limit = bytes > free || retained_mb > limit_mb / 2;
     if !slot.active {
         return Ok(is_near_limit.then_some(Problem::SlotRetainsWal { slot: name, retained_mb }));
@@ -124,6 +136,22 @@ pub(super) async fn check_retained_wal(
     Ok((is_near_limit || is_delayed).then_some(problem))
 }
 
+/// Drops the slot of a member. The next probe creates it again, at the present position.
+async fn give_up(
+    postgres: &LocalPostgres,
+    session: &Session,
+    probe: &Probe,
+    slot: &Slot,
+) -> Result<(), RequestError> {
+    if !probe.in_recovery {
+        postgres.context.problems.add(Detector::SlotLost, Problem::SlotLost(slot.name.clone()));
+    }
+    slots::change(session, &[SlotChange::Drop(slot.name.clone())]).await?;
+    // Only a checkpoint removes WAL. It continues after the time limit.
+    let _ = session.checkpoint(Duration::from_secs(1)).await;
+    Ok(())
+}
+
 /// Finds the logical slots that have lost their WAL, or that have remained on a standby when the leader changed.
 pub(super) fn logical_slots(postgres: &LocalPostgres, probe: &Probe) -> Vec<Problem> {
     let state = postgres.state();
@@ -132,7 +160,7 @@ pub(super) fn logical_slots(postgres: &LocalPostgres, probe: &Probe) -> Vec<Prob
         .and_then(|record| postgres.context.cluster.copied_slots(&record.holder))
         .unwrap_or_default();
     let is_copy = |slot: &Slot| {
-        let is_permanent = state.settings.slots.contains_key(&slot.name)
+        let is_permanent = state.kept_slot(&slot.name).is_some()
             || state.settings_history.slots.contains_key(&slot.name);
         slot.synced || is_permanent || slot.failover && of_leader.contains(&slot.name)
     };

@@ -12,6 +12,7 @@ use crate::local::LocalPostgres;
 /// commits are acknowledged before a standby has flushed them. A failover can lose these commits, and nothing else
 /// reports this.
 pub(super) async fn sync_commit_overrides(
+    postgres: &LocalPostgres,
     session: &Session,
 ) -> Result<Option<Problem>, RequestError> {
     let sql = "SELECT r.rolname::text, d.datname::text, split_part(c, '=', 2), NULL::text \
@@ -31,7 +32,15 @@ pub(super) async fn sync_commit_overrides(
         value: row.try_get(2).unwrap_or_default(),
         subscription: row.try_get(3).ok().flatten(),
     });
-    Ok(Problem::sync_commit_bypassed(overrides))
+    // The leader changes a subscription with `off` within a second, unless the user has exempted it.
+    let state = postgres.state();
+    let is_settled = |found: &SyncCommitOverride| {
+        let exempt = state.settings.asynchronous_subscriptions.as_ref();
+        exempt
+            .zip(found.subscription.as_ref())
+            .is_some_and(|(exempt, name)| found.value == "off" || exempt.contains(name))
+    };
+    Ok(Problem::sync_commit_bypassed(overrides.filter(|found| !is_settled(found))))
 }
 
 /// Finds lines in the configuration files that the server refuses, or with which it would not start.

@@ -9,7 +9,8 @@ use std::time::{Duration, SystemTime};
 
 use howdah_core::status::UnloggedTables;
 use howdah_core::text::clip;
-use howdah_pgdata::data::layout::{entries, version_dirs};
+use howdah_pgdata::data::layout::entries;
+use howdah_pgdata::data::unlogged;
 use howdah_pgdata::session::{SessionError, get};
 use tokio::time::{Instant, sleep};
 
@@ -27,8 +28,8 @@ const RESULT_LIFETIME: Duration = Duration::from_secs(60);
 const TABLES: &str = "SELECT count(*), current_database() || '.' || min(oid::regclass::text) FROM pg_class \
                       WHERE relpersistence = 'u' AND relkind = 'r'";
 
-/// For the directory of each database: when it was changed, and the number of its `_init` files.
-type Directories = BTreeMap<PathBuf, (Option<SystemTime>, usize)>;
+/// For the directory of each database: when it was changed, and the files of its unlogged relations.
+type Directories = BTreeMap<PathBuf, (Option<SystemTime>, Vec<PathBuf>)>;
 
 pub(super) async fn watch(postgres: &LocalPostgres) {
     let mut dirs = Directories::new();
@@ -42,8 +43,15 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
         {
             let data_dir = postgres.data_dir();
             let major = postgres.install().major;
-            let scanning = howdah_os::spawn_blocking(move || scan(&data_dir, major, &dirs));
-            dirs = scanning.await.unwrap_or_default();
+            let scanning = howdah_os::spawn_blocking(move || {
+                let dirs = scan(&data_dir, major, &dirs);
+                let files = dirs.values().flat_map(|(_, files)| files);
+                let bytes: u64 =
+                    files.filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum();
+                (dirs, bytes >> 20)
+            });
+            let megabytes;
+            (dirs, megabytes) = scanning.await.unwrap_or_default();
             let files = by_database(&dirs);
             if queried
                 .as_ref()
@@ -52,6 +60,9 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
                 let result = query(postgres, files.keys().copied().collect()).await;
                 queried = postgres.checks.outcomes.note(SUBJECT, result).map(|()| (began, files));
             }
+            postgres.checks.unlogged.send_modify(|tables| {
+                tables.iter_mut().for_each(|tables| tables.megabytes = megabytes)
+            });
         } else {
             postgres.checks.outcomes.note(SUBJECT, Ok::<_, RequestError>(()));
         }
@@ -61,30 +72,26 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
 
 /// A directory can disappear at any time.
 fn scan(data_dir: &Path, major: u32, known: &Directories) -> Directories {
-    let tablespaces = entries(&data_dir.join("pg_tblspc")).unwrap_or_default();
-    let parents = tablespaces.iter().flat_map(|dir| version_dirs(dir, major).unwrap_or_default());
-    let dirs =
-        parents.chain([data_dir.join("base")]).flat_map(|path| entries(&path).unwrap_or_default());
+    let dirs = unlogged::tablespace_dirs(data_dir, major)
+        .into_iter()
+        .flat_map(|path| entries(&path).unwrap_or_default());
     let examine = |dir: PathBuf| {
         let changed = dir.metadata().and_then(|metadata| metadata.modified()).ok();
-        let count = || {
-            let files = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-            files.filter(|entry| entry.file_name().as_encoded_bytes().ends_with(b"_init")).count()
-        };
-        let count = known
+        let list = || unlogged::files_in(&dir).unwrap_or_default().1;
+        let files = known
             .get(&dir)
             .filter(|(at, _)| *at == changed)
-            .map_or_else(count, |counted| counted.1);
-        (dir, (changed, count))
+            .map_or_else(list, |listed| listed.1.clone());
+        (dir, (changed, files))
     };
     dirs.map(examine).collect()
 }
 
 fn by_database(dirs: &Directories) -> BTreeMap<u32, usize> {
     let mut files = BTreeMap::new();
-    for (dir, (_, count)) in dirs.iter().filter(|(_, (_, count))| *count > 0) {
+    for (dir, (_, listed)) in dirs.iter().filter(|(_, (_, listed))| !listed.is_empty()) {
         if let Some(oid) = dir.file_name().and_then(|name| name.to_str()?.parse().ok()) {
-            *files.entry(oid).or_default() += count;
+            *files.entry(oid).or_default() += listed.len();
         }
     }
     files
@@ -118,10 +125,11 @@ async fn query(postgres: &LocalPostgres, databases: Vec<u32>) -> Result<(), Requ
     }
     example.iter_mut().for_each(clip);
     if result.is_ok() || example.is_some() {
-        postgres
-            .checks
-            .unlogged
-            .send_replace(example.map(|example| UnloggedTables { count, example }));
+        postgres.checks.unlogged.send_replace(example.map(|example| UnloggedTables {
+            count,
+            example,
+            megabytes: 0,
+        }));
     }
     result
 }

@@ -16,7 +16,10 @@ use super::consumers::ConsumerWatch;
 use super::program::Program;
 use super::settings::Settings;
 use super::tls_files::TlsWatch;
-use super::{databases, disabled, replication, server, statistics, unlogged, volumes, writes};
+use super::{
+    databases, disabled, rebuild, replication, server, statistics, subscriptions, unlogged,
+    volumes, writes,
+};
 use crate::clients::{self, ClientWatch};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
@@ -29,7 +32,9 @@ const MAKE_WAY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time limit for each call to PostgreSQL.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// These end with the server.
-const OF_RUNNING_SERVER: [Detector; 21] = [
+const OF_RUNNING_SERVER: [Detector; 23] = [
+    Detector::Library,
+    Detector::Rebuild,
     Detector::DisabledByRestore,
     Detector::ServerCertificate,
     Detector::SettingsOverridden,
@@ -64,7 +69,21 @@ struct Regular {
     run: fn(&LocalPostgres) -> BoxFuture<'_, Result<(), RequestError>>,
 }
 
-const REGULAR: [Regular; 3] = [
+const REGULAR: [Regular; 5] = [
+    Regular {
+        subject: "the subscriptions",
+        interval: subscriptions::interval,
+        needs_server: true,
+        is_woken: true,
+        run: |postgres| subscriptions::make_synchronous(postgres).boxed(),
+    },
+    Regular {
+        subject: "the databases whose indexes must be rebuilt",
+        interval: rebuild::interval,
+        needs_server: true,
+        is_woken: true,
+        run: |postgres| rebuild::closed_databases(postgres).boxed(),
+    },
     Regular {
         subject: "the volumes",
         interval: interval_of_writes,
@@ -148,6 +167,7 @@ pub async fn watch(postgres: Arc<LocalPostgres>) {
         checks,
         join_all(REGULAR.iter().map(|check| check.repeat(&postgres))),
         watch_files(&postgres),
+        watch_library(&postgres),
         databases::watch(&postgres),
         making_way,
         statistics,
@@ -164,6 +184,23 @@ async fn watch_files(postgres: &LocalPostgres) {
             postgres.context.problems.set(Detector::NewPostgres, program.check(postgres).await);
             postgres.checks.outcomes.note("PostgreSQL's certificate", tls.check(postgres).await);
         }
+    }
+}
+
+/// The first check comes at once, because a session gets the library only when it begins.
+async fn watch_library(postgres: &LocalPostgres) {
+    let mut library = crate::library::LibraryWatch::default();
+    let mut quick_rounds = 20_u32;
+    loop {
+        if let Ok(postmaster) = postgres.server.postmaster().await {
+            let problem = library.check(postgres, postmaster).await;
+            if problem.is_none() || quick_rounds == 0 {
+                postgres.context.problems.set(Detector::Library, problem);
+            }
+        }
+        quick_rounds = quick_rounds.saturating_sub(1);
+        sleep_until(next_tick(if quick_rounds == 0 { INTERVAL } else { INTERVAL / 50 }).into())
+            .await;
     }
 }
 
@@ -236,7 +273,8 @@ async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<b
         (Detector::Archive, "the archive"),
         memory.archive.check(postgres, session).await,
     );
-    let overrides = if primary { server::sync_commit_overrides(session).await } else { Ok(None) };
+    let overrides =
+        if primary { server::sync_commit_overrides(postgres, session).await } else { Ok(None) };
     report(postgres, (Detector::SyncCommitBypassed, "synchronous_commit"), overrides);
     let wraparound = if primary { writes::wraparound(session).await } else { Ok(None) };
     report(postgres, (Detector::Wraparound, "the age of transaction IDs"), wraparound);
@@ -263,6 +301,7 @@ async fn check_server(postgres: &LocalPostgres, memory: &mut Memory) -> Result<b
         .context
         .problems
         .set_all(Detector::LogicalSlot, replication::logical_slots(postgres, probe));
+    postgres.discard_outdated_unlogged(probe).await;
     let roles = if primary { postgres.roles.restore_roles(session).await } else { Ok(()) };
     outcomes.note("the roles for replication", roles);
     let retained = replication::check_retained_wal(postgres, session, probe).await;

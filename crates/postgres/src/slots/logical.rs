@@ -1,4 +1,4 @@
-//! Keeps copies of the permanent logical slots on the standbys.
+//! Keeps copies of the logical slots on the standbys.
 //!
 //! From version 17 on, PostgreSQL synchronizes the copies. Before, Howdah does what Patroni does: it copies the slot's file
 //! from the primary, restarts the standby, and then advances the copy.
@@ -25,7 +25,7 @@ const ADVANCE_LIMIT: Duration = Duration::from_secs(3600);
 /// The SQLSTATE if the WAL of a slot was removed.
 const NO_SUCH_FILE: &str = "58P01";
 
-/// A permanent logical slot.
+/// A logical slot that the standbys copy.
 #[derive(PartialEq, Eq)]
 pub(super) struct Definition {
     pub name: String,
@@ -45,7 +45,7 @@ impl Slots {
             }
             PermanentSlot::Physical => None,
         };
-        self.context.state().settings.slots.iter().filter_map(logical).collect()
+        self.context.state().kept_slots().filter_map(logical).collect()
     }
 
     fn slot_dir(&self, name: &str) -> PathBuf {
@@ -94,7 +94,7 @@ impl Slots {
         let Some(leader) = state.followable() else { return Ok(()) };
         let of_leader = self.context.cluster.copied_slots(&leader.holder).unwrap_or_default();
         let is_in_the_way = |slot: &&Slot| {
-            let is_same = slot.failover || state.settings.slots.contains_key(&slot.name);
+            let is_same = slot.failover || state.kept_slot(&slot.name).is_some();
             !slot.physical && !slot.synced && is_same && of_leader.contains(&slot.name)
         };
         let drops = probe
@@ -156,11 +156,7 @@ impl Slots {
         let of_leader =
             state.held().and_then(|record| self.context.cluster.copied_slots(&record.holder));
         of_leader.is_some_and(|as_defined| as_defined.contains(&own.name))
-            && state
-                .settings
-                .slots
-                .get(&own.name)
-                .is_some_and(|slot| difference(own, slot).is_some())
+            && state.kept_slot(&own.name).is_some_and(|slot| difference(own, slot).is_some())
     }
 
     /// Returns `false` if the copy can never be advanced.

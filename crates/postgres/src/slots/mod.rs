@@ -2,6 +2,7 @@
 
 pub mod logical;
 pub mod permanent;
+mod skip;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,9 +68,8 @@ impl Slots {
         let (state, Some(end)) = (self.context.state(), end) else {
             return BTreeMap::new();
         };
-        let is_kept = |slot: &&Slot| {
-            slots::is_of_member(slot) || state.settings.slots.contains_key(&slot.name)
-        };
+        let is_kept =
+            |slot: &&Slot| slots::is_of_member(slot) || state.kept_slot(&slot.name).is_some();
         let position = |slot: &Slot| if slot.physical { slot.restart } else { slot.confirmed };
         let kept = probe.slots.iter().filter(is_kept);
         let own =
@@ -92,7 +92,7 @@ impl Slots {
         // PostgreSQL synchronizes a copy only through the standby's own slot on the primary.
         let can_sync = state.settings.has_slots() && cascade::upstreams(&state, me).is_empty();
         let of_leader = self.leaders_slots(probe).unwrap_or_default();
-        let is_copied = |slot: &&Slot| match state.settings.slots.get(&slot.name) {
+        let is_copied = |slot: &&Slot| match state.kept_slot(&slot.name) {
             _ if has_sync && !slot.physical => slot.failover && (can_sync || !probe.in_recovery),
             Some(_) if slot.physical => {
                 let needed = of_leader.get(&slot.name).copied();

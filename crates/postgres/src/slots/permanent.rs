@@ -1,11 +1,12 @@
 //! Makes the permanent slots of this server equal to the settings, and records in the replicated log which ones have
 //! existed. The physical ones are created and advanced in `slot_upkeep`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use howdah_core::cluster::command::RecordSlot;
+use howdah_core::cluster::command::{RecordFoundSlot, RecordSlot};
 use howdah_core::cluster::settings::PermanentSlot;
-use howdah_core::cluster::settings_history::SlotState;
+use howdah_core::cluster::settings_history::{FoundSlot, SlotState};
 use howdah_core::status::Detector;
 use howdah_core::status::problem::SlotProblem;
 use howdah_core::text::{Diagnostic, clip};
@@ -50,7 +51,7 @@ impl Slots {
         let member = self.context.config.name.clone();
         let command = RecordSlot { seen, member, slot: slot.to_owned(), exists };
         if command.is_news(state) {
-            self.context.cluster.record_slot(command);
+            self.context.cluster.record_slot(command.into());
         }
     }
 
@@ -62,6 +63,7 @@ impl Slots {
     ) -> Result<(), RequestError> {
         let mut problems = self.drop_removed_slots(session).await?;
         if !probe.in_recovery {
+            self.record_found_slots(probe);
             problems.extend(self.adjust_slots(session, probe).await);
         } else if self.context.state().is_standby_cluster() {
             self.drop_slots_of_source(session, probe).await?;
@@ -70,6 +72,39 @@ impl Slots {
         }
         self.context.problems.set_all(Detector::SlotDefinition, problems);
         Ok(())
+    }
+
+    /// On a primary, records the logical slots that the settings do not declare, so that the standbys copy them.
+    fn record_found_slots(&self, probe: &Probe) {
+        let state = self.context.state();
+        let Some(record) = state.held().filter(|record| record.holder == self.context.config.name)
+        else {
+            return;
+        };
+        let epoch = record.epoch;
+        let known = &state.settings_history.found_slots;
+        let mut present = BTreeMap::new();
+        for slot in probe
+            .slots
+            .iter()
+            .filter(|slot| slot.confirmed.is_some() && !state.is_or_was_declared(&slot.name))
+        {
+            // A subscriber has such a slot only while it copies a table.
+            let is_for_first_copy = slot.name.starts_with("pg_") && slot.name.contains("_sync_");
+            if let Some((database, plugin)) = slot.source.clone().filter(|_| !is_for_first_copy) {
+                present.insert(
+                    slot.name.clone(),
+                    FoundSlot { definition: PermanentSlot::Logical { database, plugin }, epoch },
+                );
+            }
+        }
+        let names: BTreeSet<&String> = known.keys().chain(present.keys()).collect();
+        for name in names.into_iter().filter(|name| known.get(*name) != present.get(*name)) {
+            let definition = present.get(name).map(|slot| slot.definition.clone());
+            self.context
+                .cluster
+                .record_slot(RecordFoundSlot { epoch, slot: name.clone(), definition }.into());
+        }
     }
 
     async fn drop_removed_slots(&self, session: &Session) -> Result<Vec<Problem>, RequestError> {
@@ -126,7 +161,7 @@ impl Slots {
         let state = self.context.state();
         let mut problems = Vec::new();
         for slot in probe.slots.iter().filter(|slot| slot.is_usable()) {
-            let Some(defined) = state.settings.slots.get(&slot.name) else { continue };
+            let Some(defined) = state.kept_slot(&slot.name) else { continue };
             let what = if let Some(found) = difference(slot, defined) {
                 SlotProblem::Differs(diagnostic(found))
             } else if !slot.physical
@@ -146,7 +181,7 @@ impl Slots {
     /// Called before a primary admits clients, because no consumer must be disconnected then.
     pub(crate) async fn adopt_slots(&self, left_behind: &[String]) -> Result<(), RequestError> {
         let state = self.context.state();
-        if left_behind.iter().any(|name| state.settings.slots.contains_key(name)) {
+        if left_behind.iter().any(|name| state.kept_slot(name).is_some()) {
             let session = self.sessions.session(LIMIT).await?;
             let probe = session.probe().await?;
             if !probe.in_recovery {
@@ -201,7 +236,8 @@ impl Slots {
     /// The steps that can take long: a primary creates the logical slots, and a standby copies them.
     pub(crate) async fn provide_logical_slots(&self) -> Result<(), RequestError> {
         let state = self.context.state();
-        let slots = self.definitions();
+        let mut slots = self.definitions();
+        slots.retain(|slot| state.settings.slots.contains_key(&slot.name));
         let leads = state.held().is_some_and(|record| record.holder == self.context.config.name);
         let mut problems = Vec::new();
         if leads && !slots.is_empty() {

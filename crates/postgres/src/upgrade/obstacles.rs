@@ -40,9 +40,7 @@ pub(super) async fn of_member(
     let session = postgres.sessions.session(LIMIT).await?;
     if state.first_upstream() != Some(me) {
         let is_lost = |slot: &Slot| {
-            !slot.synced
-                && !slots::is_of_member(slot)
-                && !state.settings.slots.contains_key(&slot.name)
+            !slot.synced && !slots::is_of_member(slot) && state.kept_slot(&slot.name).is_none()
         };
         for Slot { name, .. } in session.probe().await?.slots.into_iter().filter(is_lost) {
             found.push(format!(

@@ -82,7 +82,7 @@ impl Sim {
         let other = (!others.is_empty()).then(|| others[self.chance.index_of(&others)].clone());
         match (kind, other) {
             (0 | 1, Some(other)) => self.switch_to_site_of(leader, &other),
-            (2, Some(other)) if !self.state.settings.is_strict() => {
+            (2, Some(other)) if !self.state.settings.is_always_strict() => {
                 self.remove_healthy(&leader, &other)
             }
             (3, _) => self.restart_all(SequenceKind::AgentRestart),

@@ -23,7 +23,7 @@ use nix::sched::{CloneFlags, setns};
 use super::Shell;
 use release::Release;
 
-const TOOLS: &str = "/var/tmp/howdah-kubernetes/conda/bin";
+pub(super) const TOOLS: &str = "/var/tmp/howdah-kubernetes/conda/bin";
 const SHORT: &str = "wrong_values,delete_leader,cut_leader,parameter";
 const ALL: &str = "wrong_values,delete_leader,kill_leader,cut_leader,cut_standby,drain,three_drains,lost_node,\
     rolling_update,parameter,passwords,scale,hibernate,supervised,standbys_first,rollback,job_without_contact,slow_api,without_api,\

@@ -36,6 +36,12 @@ fn chart_passes_its_lint_and_refuses_wrong_values() -> Result<()> {
     }
     for (values, part) in [
         ("instances=3", r#""whenUnsatisfiable":"DoNotSchedule""#),
+        ("instances=1", r#""synchronous_mode": "quorum""#),
+        (
+            "backup.destinationPath=/a,backup.retentionPolicy=9d,backup.second.destinationPath=false",
+            r#""retention_policy": "9d""#,
+        ),
+        ("backup.destinationPath=false", "kind: StatefulSet"),
         ("spread.requireZones=true", r#""minDomains":3"#),
         ("spread.requireNodes=true", r#""minDomains":3"#),
         ("storage.size=20Gi,storage.initialSize=5Gi", "storage: 5Gi"),

@@ -9,7 +9,7 @@ use howdah_rpc::control::{GetConfigRequest, ObjectsRequest};
 
 use crate::args::{Format, Global};
 use crate::client::{self, Reached};
-use crate::commands::config::document;
+use crate::commands::config::written_document;
 use crate::failure::{DONE, Failure};
 use crate::output;
 
@@ -21,7 +21,7 @@ pub(super) async fn run(global: &Global, file: Option<&Path>) -> Result<u8, Fail
     let Reached { mut client, status, .. } = client::reach(&endpoints).await?;
     client::require_supported(&status)?;
     let mut settings =
-        document(&client.get_config(GetConfigRequest::default()).await?.into_inner().json)?;
+        written_document(&client.get_config(GetConfigRequest::default()).await?.into_inner())?;
     settings.as_object_mut().map(|keys| keys.remove("pause"));
     // A standby can be far behind.
     let leader = status.members.iter().find(|member| member.leads());

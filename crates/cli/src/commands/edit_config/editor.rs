@@ -14,7 +14,7 @@ pub(super) async fn run(global: &Global, args: &ReviewArgs) -> Result<u8, Failur
     let current = reached.client.get_config(GetConfigRequest::default()).await?.into_inner();
     let original = output::render(
         Format::Yaml,
-        &crate::commands::config::document(&current.json)?,
+        &crate::commands::config::written_document(&current)?,
         String::new,
     )?;
     let file = tempfile::Builder::new().prefix("howdah-").suffix(".yml").tempfile();

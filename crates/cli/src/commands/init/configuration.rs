@@ -20,10 +20,8 @@ const TAIL: &str = "  # Lets psql find the local socket.
   system_socket: true
 bootstrap:
   dcs:
-    # With `on` or `quorum`, a failover loses no acknowledged write. While no standby is connected,
-    # only the leader has new writes; with `synchronous_mode_strict: true`, they wait instead.
     # Use the same values in every member's file. `howdah edit-config` changes them later.
-    synchronous_mode: ";
+";
 
 const HBA: &str = "    postgresql:
       # Clients log in over TLS with a password. On the local socket, operating system users can log in
@@ -52,8 +50,6 @@ pub(super) fn configurations(
         );
     }
     tail += TAIL;
-    // Of two members, neither takes over automatically.
-    tail += if members.len() >= 3 && args.members.len() >= 2 { "quorum\n" } else { "off\n" };
     tail += HBA;
     tail.extend(INITIAL_HBA.map(|line| format!("        - {line}\n")));
     tail.extend(source.map(|source| source.settings));
@@ -220,11 +216,11 @@ mod tests {
     }
 
     #[test]
-    fn three_members_get_quorum_commit() {
-        use howdah_core::cluster::sync::Mode;
-        for (third, expected) in [("n3=c", Mode::Quorum), ("--witness n3=c", Mode::Quorum)] {
-            let member = config(&format!("--scope main n1=a n2=b {third}"), 0);
-            assert_eq!(member.bootstrap.settings.synchronous_mode, expected);
+    fn any_number_of_members_gets_the_safe_defaults() {
+        for others in ["n2=b", "n2=b n3=c", "n2=b --witness n3=c"] {
+            let settings = config(&format!("--scope main n1=a {others}"), 0).bootstrap.settings;
+            assert_eq!(settings.synchronous_mode, howdah_core::cluster::sync::Mode::Quorum);
+            assert!(settings.is_strict_unset(), "{others}");
         }
     }
 

@@ -78,7 +78,8 @@ fn what_show_config_prints_can_be_sent_back_without_losing_secrets() {
     let yaml = "{slots: {a: {}, b: {database: d, plugin: p}}, maximum_lag_on_syncnode: 1MB, postgresql: {\
                 parameters: {archive_command: 'PGPASSWORD=s3cret push %p'}, \
                 pg_hba: ['host all all all ldap ldapserver=a ldapbasedn=b ldapbindpasswd=s3cret']}}";
-    let current = patched(&Settings::default(), yaml).unwrap().settings;
+    let new_cluster = edit(&Settings::default(), Edit::Replace(json!({})), None).unwrap().settings;
+    let current = patched(&new_cluster, yaml).unwrap().settings;
     let mut document = shown(&current);
     assert!(!document.to_string().contains("s3cret"));
     assert_eq!(edit(&current, Edit::Replace(document.clone()), None).unwrap().settings, current);
@@ -88,14 +89,17 @@ fn what_show_config_prints_can_be_sent_back_without_losing_secrets() {
 }
 
 #[test]
-fn only_the_lines_of_init_outlast_a_document_without_pg_hba() {
-    for (lines, remaining) in [(&crate::cluster::INITIAL_HBA[..], 2), (&["local all all peer"], 0)]
-    {
-        let pg_hba = lines.iter().map(|line| (*line).to_owned()).collect();
-        let current = Settings { pg_hba, ..Settings::default() };
-        let edited = edit(&current, Edit::Replace(json!({ "ttl": 10 })), None).unwrap();
-        assert_eq!(edited.settings.pg_hba.len(), remaining);
-    }
+fn a_change_of_another_key_does_not_confirm_an_inherited_value() {
+    let inherited = Settings::default();
+    let other = patched(&inherited, "ttl: 10").unwrap().settings;
+    assert!(
+        other.inherits_off()
+            && other.inherits_not_strict()
+            && other.asynchronous_subscriptions.is_none()
+    );
+    let confirmed = patched(&inherited, "synchronous_mode: off").unwrap().settings;
+    assert!(!confirmed.inherits_off() && confirmed.inherits_not_strict());
+    assert_eq!(changes(&inherited, &confirmed).len(), 1);
 }
 
 #[test]

@@ -108,13 +108,13 @@ impl Source<'_> {
                 Value::List(items.into_iter().map(|item| self.node(item)).collect())
             }
             RawValue::Map(entries) => {
-                let entry = |(key, at, node): (RawKey, Location, RawNode)| Entry {
-                    key: match key {
+                let entry = |(key, at, node): (RawKey, Location, RawNode)| {
+                    let key = match key {
                         RawKey::Text(key) => key,
                         RawKey::Parsed(key, at) => self.original_spelling(&at).unwrap_or(key),
-                    },
-                    place: self.place(&at),
-                    node: self.node(node),
+                    };
+                    let node = if key == "slots" { self.slots(node) } else { node };
+                    Entry { key, place: self.place(&at), node: self.node(node) }
                 };
                 Value::Map(entries.into_iter().map(entry).collect())
             }
@@ -122,12 +122,30 @@ impl Source<'_> {
         Node { place: self.place(&spanned.referenced), value }
     }
 
-    /// Returns the original spelling of a number, because `1e3` can also be a name or a password.
-    fn original_spelling(&self, at: &Location) -> Option<String> {
+    /// The word `null` drops a slot. A name without any value declares one, as in Patroni; comments leave such names, too.
+    fn slots(&self, mut section: RawNode) -> RawNode {
+        if let RawValue::Map(entries) = &mut section.0.value {
+            for (_, _, RawNode(slot)) in entries {
+                let word = self.text_at(&slot.defined).unwrap_or_default();
+                let is_written = word == "~" || word.eq_ignore_ascii_case("null");
+                if matches!(slot.value, RawValue::Null) && !is_written {
+                    slot.value = RawValue::Map(Vec::new());
+                }
+            }
+        }
+        section
+    }
+
+    fn text_at(&self, at: &Location) -> Option<&str> {
         let span = at.span();
         let start = usize::try_from(span.byte_offset()?).ok()?;
         let end = start.checked_add(usize::try_from(span.byte_len()?).ok()?)?;
-        let text = self.text.get(start..end)?.trim();
+        self.text.get(start..end).map(str::trim)
+    }
+
+    /// Returns the original spelling of a number, because `1e3` can also be a name or a password.
+    fn original_spelling(&self, at: &Location) -> Option<String> {
+        let text = self.text_at(at)?;
         let number = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '-' | '.' | '_');
         (!text.is_empty() && text.chars().all(number)).then(|| text.to_owned())
     }

@@ -2,8 +2,10 @@
 
 pub mod backup_schedule;
 pub mod fetch;
+pub mod new_defaults;
 pub mod quorum_change;
 pub mod recovery;
+pub mod skipped_wal;
 pub mod succession;
 pub mod sync_standbys;
 pub mod voters;

@@ -7,3 +7,4 @@ pub mod election;
 pub mod peer;
 mod removal;
 mod sites;
+mod strict;

@@ -1,6 +1,6 @@
 //! The cluster-wide settings, which are part of the replicated state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -44,13 +44,25 @@ pub struct Settings {
     /// HBA lines that follow those of Howdah.
     pub pg_hba: Vec<String>,
     pub synchronous_mode: Mode,
-    /// What happens while no synchronous standby is available: if true, commits wait; if false, replication becomes
-    /// asynchronous, and this is reported.
+    /// A user has written `synchronous_mode: off`. Before 0.7.0, a missing key was stored as the same mode.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_off_written: bool,
+    /// What happens while no synchronous standby is available: if true, commits wait; if false, `not_strict` decides.
+    /// [`ClusterState::is_strict`](crate::ClusterState::is_strict) has the result.
     pub synchronous_mode_strict: bool,
+    #[serde(skip_serializing_if = "NotStrict::is_inherited")]
+    pub not_strict: NotStrict,
     /// How many standbys a commit waits for; at least 1.
     pub synchronous_node_count: u32,
     /// Commits do not wait for standbys that are further behind; `None` means no limit.
     pub maximum_lag_on_syncnode_bytes: Option<u64>,
+    /// The subscriptions that need not wait for standbys. `None` in settings from before 0.7.0, until the leader has looked at
+    /// its subscriptions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub asynchronous_subscriptions: Option<BTreeSet<String>>,
+    /// These are the subscriptions that did not wait before 0.7.0, and no user has confirmed the list.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub inherits_subscriptions: bool,
     /// Replication slots for other programs, by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots: BTreeMap<String, PermanentSlot>,
@@ -59,6 +71,24 @@ pub struct Settings {
     /// Only a promotion removes it, and no change of the settings adds it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby_cluster: Option<StandbyCluster>,
+}
+
+/// Why `synchronous_mode_strict` is not true.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NotStrict {
+    /// A release before 0.7.0 has stored `false`, which was also its default.
+    #[default]
+    Inherited,
+    /// A user has written `false`.
+    Written,
+    /// The key is missing, so the members decide.
+    Unset,
+}
+
+impl NotStrict {
+    fn is_inherited(&self) -> bool {
+        *self == Self::Inherited
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,6 +156,7 @@ impl PermanentSlot {
 /// The default of `primary_start_timeout`.
 const START_TIMEOUT_MS: u64 = 300_000;
 
+/// What a stored record means by a missing field. The defaults of a configuration are in `howdah-config`.
 impl Default for Settings {
     fn default() -> Self {
         Self {
@@ -141,9 +172,13 @@ impl Default for Settings {
             parameters: BTreeMap::new(),
             pg_hba: Vec::new(),
             synchronous_mode: Mode::Off,
+            is_off_written: false,
             synchronous_mode_strict: false,
+            not_strict: NotStrict::Inherited,
             synchronous_node_count: 1,
             maximum_lag_on_syncnode_bytes: None,
+            asynchronous_subscriptions: None,
+            inherits_subscriptions: false,
             slots: BTreeMap::new(),
             backup: BackupSettings::default(),
             standby_cluster: None,
@@ -163,8 +198,23 @@ impl Settings {
         self.slots.values().any(PermanentSlot::is_logical)
     }
 
-    /// Whether commits wait even if no synchronous standby is available.
-    pub fn is_strict(&self) -> bool {
+    /// Whether `synchronous_mode` is `off`, although perhaps nobody has chosen that.
+    pub fn inherits_off(&self) -> bool {
+        self.synchronous_mode == Mode::Off && !self.is_off_written
+    }
+
+    /// Whether `synchronous_mode_strict` is `false`, although perhaps nobody has chosen that.
+    pub fn inherits_not_strict(&self) -> bool {
+        !self.synchronous_mode_strict && self.not_strict == NotStrict::Inherited
+    }
+
+    /// Whether `synchronous_mode_strict` is missing, so that it follows the members.
+    pub fn is_strict_unset(&self) -> bool {
+        !self.synchronous_mode_strict && self.not_strict == NotStrict::Unset
+    }
+
+    /// Whether `synchronous_mode_strict` is true, and has an effect.
+    pub fn is_always_strict(&self) -> bool {
         self.synchronous_mode_strict && self.synchronous_mode != Mode::Off
     }
 

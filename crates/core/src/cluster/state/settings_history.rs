@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::ClusterState;
 use crate::cluster::settings::{PermanentSlot, Settings};
 use crate::ids::{Epoch, MemberName, WallTime};
 
@@ -43,11 +44,42 @@ pub struct SettingsHistory {
     pub slots_since: BTreeMap<String, Epoch>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub slots: BTreeMap<String, SlotState>,
+    /// The logical slots of the leader that the settings do not declare.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub found_slots: BTreeMap<String, FoundSlot>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundSlot {
+    pub definition: PermanentSlot,
+    /// The last epoch whose leader has had it.
+    pub epoch: Epoch,
+}
+
+impl ClusterState {
+    /// The slots of other programs that the standbys copy: the declared ones, and the leader's logical ones.
+    pub fn kept_slots(&self) -> impl Iterator<Item = (&String, &PermanentSlot)> {
+        let found = self
+            .settings_history
+            .found_slots
+            .iter()
+            .filter(|(name, _)| !self.is_or_was_declared(name));
+        self.settings.slots.iter().chain(found.map(|(name, slot)| (name, &slot.definition)))
+    }
+
+    pub fn kept_slot(&self, name: &str) -> Option<&PermanentSlot> {
+        self.kept_slots().find_map(|(other, slot)| (other == name).then_some(slot))
+    }
+
+    /// Whether the settings have this slot, or members must still drop it.
+    pub fn is_or_was_declared(&self, slot: &str) -> bool {
+        self.settings.slots.contains_key(slot) || self.settings_history.slots.contains_key(slot)
+    }
 }
 
 impl SettingsHistory {
     pub fn is_empty(&self) -> bool {
-        self.versions.is_empty() && self.slots.is_empty()
+        self.versions.is_empty() && self.slots.is_empty() && self.found_slots.is_empty()
     }
 
     /// The number of the version in force.

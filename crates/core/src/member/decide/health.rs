@@ -88,6 +88,8 @@ pub(super) fn stops_renewing(view: &View<'_>, record: &LeaderRecord) -> bool {
         // A volume of the data completes no writes, and another member could lead. If the replicated log is on this volume,
         // the lease expires in any case, because each renewal must be written to that log.
         PgView::Running(pg) => pg.stalled && holder::may_be_replaced(view, record),
+        // No inspection runs while a switchover copies the unlogged tables. The host ends that job if it makes no progress.
+        PgView::Stopped if view.local.job == Some(Job::SwitchOver) => false,
         // The server has ended, and an attempt to read its files gets no answer.
         PgView::Stopped if view.local.data == DataView::Unknown => {
             view.now.since(view.local.pg_since) >= limit(view, 0)

@@ -30,8 +30,7 @@ pub(super) fn await_stable_leader(view: &View<'_>, record: &LeaderRecord) -> Opt
     });
     let until = view.lease.election_seen + view.timings.successor_on_trial;
     // In strict mode, a successor that needs this member admits no clients before the rewind has ended.
-    let blocks_clients =
-        view.state.settings.synchronous_mode_strict && follower::is_needed(view, record);
+    let blocks_clients = view.state.is_strict() && follower::is_needed(view, record);
     let waits = has_crashed && view.now < until && !blocks_clients;
     (waits && safety_rules().repair_waits).then(|| wait.until(until))
 }

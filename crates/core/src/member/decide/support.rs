@@ -81,7 +81,7 @@ fn successor_can_commit(view: &View<'_>) -> bool {
         view.recent_peer(name).is_some_and(|peer| peer.eligible)
             && sync::may_be_synchronous(view, name)
     };
-    !view.state.settings.is_strict() || view.state.members.keys().filter(is_standby).count() > 1
+    !view.state.is_strict() || view.state.members.keys().filter(is_standby).count() > 1
 }
 
 fn serves(view: &View<'_>) -> bool {

@@ -98,7 +98,7 @@ fn own_change_pending(view: &View<'_>) -> Option<Decision> {
 
 /// The commit quorum while no standby is available.
 fn quorum_without_standbys(view: &View<'_>) -> CommitQuorum {
-    if view.state.settings.is_strict() { CommitQuorum::blocked() } else { CommitQuorum::none() }
+    if view.state.is_strict() { CommitQuorum::blocked() } else { CommitQuorum::none() }
 }
 
 /// When the standbys have had enough time to connect after the last change of the commit quorum. Until then, a
@@ -123,8 +123,9 @@ fn leave_asynchronous(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) ->
         if pg.sync.commits.as_ref() != Some(&alone) {
             return Some(set_while_asynchronous(view, record, pg, alone));
         }
-        let off = view.state.settings.synchronous_mode == Mode::Off;
-        return (!off).then(|| Decision::wait(reason_without_standbys(view, record)));
+        let expects_none = view.state.settings.synchronous_mode == Mode::Off
+            || view.state.is_only_server(&view.me) && !view.state.is_strict();
+        return (!expects_none).then(|| Decision::wait(reason_without_standbys(view, record)));
     };
     if pg.sync.commits.as_ref() != Some(&wanted) || pg.sync.proven_at.is_none() {
         return Some(set_while_asynchronous(view, record, pg, wanted));
@@ -158,7 +159,7 @@ fn settled(view: &View<'_>) -> bool {
 }
 
 fn reason_without_standbys(view: &View<'_>, record: &LeaderRecord) -> Reason {
-    if view.state.settings.synchronous_mode_strict {
+    if view.state.is_strict() {
         Reason::BlocksWrites
     } else {
         Reason::LeadsWithoutStandbys(record.epoch)
@@ -257,7 +258,7 @@ fn pass_barrier(
 /// If standbys are ready but cannot connect, for example because of a firewall, the lease is released (rule W4). This requires
 /// that the barrier was passed in this epoch, so leadership does not move on and on if no member can be reached.
 fn no_standby_available(view: &View<'_>, record: &LeaderRecord, pg: &RunningPg) -> Decision {
-    let strict = view.state.settings.synchronous_mode_strict;
+    let strict = view.state.is_strict();
     let since = pg.sync.alone_since.map_or(view.now, |since| since.max(view.local.pg_since));
     // If no standby streams, this leader may be the cause (rule W4). A standby that is connected, but confirms no WAL,
     // suggests this only in strict mode, where commits would wait for ever for a WAL sender that hangs.

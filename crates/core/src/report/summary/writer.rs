@@ -339,9 +339,10 @@ impl Writer<'_> {
         };
         let missing =
             if standbys.is_empty() { "a standby".to_owned() } else { joined(standbys, "or") };
-        let outlook = match self.view.state.settings.synchronous_mode_strict {
+        let outlook = match self.view.state.is_strict() {
             true => format!(
-                "The commits are acknowledged when {missing} is back, or another standby can be synchronous."
+                "The commits are acknowledged when {missing} is back, or another standby can be synchronous; {}.",
+                crate::message::WITHOUT_STANDBY
             ),
             false => "In a few seconds, Howdah chooses another standby, or continues without one."
                 .to_owned(),

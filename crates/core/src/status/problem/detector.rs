@@ -61,6 +61,9 @@ pub enum Detector {
     Failing,
     /// Whether commits wait for missing standbys, or for none.
     Sync,
+    NewDefaults,
+    Library,
+    Rebuild,
     Support,
     Vip,
     Certificates,

@@ -153,6 +153,14 @@ pub enum Problem {
     },
     CommitsWait(WaitingCommits),
     NoSynchronousStandby,
+    /// The server lacks Howdah's library, for this reason.
+    CancelableCommits(Diagnostic),
+    /// Clients cannot use this database until its indexes are rebuilt. The last attempt has failed if there is a cause.
+    RebuildsIndexes {
+        database: String,
+        cause: Option<Diagnostic>,
+    },
+    UnchosenDefault(crate::cluster::plans::new_defaults::Unchosen),
     BeatsUnanswered(Vec<crate::ids::MemberName>),
     NoBeats(Diagnostic),
     CannotVote(Diagnostic),

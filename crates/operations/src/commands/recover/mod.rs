@@ -8,7 +8,9 @@ use howdah_core::cluster::command::{BeginAudit, EndAudit, Overrule};
 use howdah_core::cluster::membership::MembershipRefusal;
 use howdah_core::cluster::operation::{AuditEnd, Operation, OperationError, Success};
 use howdah_core::cluster::plans::succession::Rival;
+use howdah_core::cluster::settings::NotStrict;
 use howdah_core::cluster::settings_history::ChangeSettings;
+use howdah_core::level::V0_7_0;
 use howdah_core::status::ClusterView;
 use howdah_core::text::{Diagnostic, list};
 use howdah_core::{Audit, ClusterId, ClusterState, Command, Settings, WallTime};
@@ -192,8 +194,12 @@ fn first_commands(
     let operation = Operation::Recover;
     let audit = Audit { id, at, who: who.clone(), from, through, operation, end: None };
     let mut commands = vec![BeginAudit { audit, is_of_chart: false }.into()];
-    if allow_async && state.settings.is_strict() {
-        let settings = Settings { synchronous_mode_strict: false, ..state.settings.clone() };
+    if allow_async && state.is_strict() {
+        // Members of 0.6.0 cannot store more than the value.
+        let not_strict =
+            if state.feature_level >= V0_7_0 { NotStrict::Written } else { NotStrict::Inherited };
+        let settings =
+            Settings { synchronous_mode_strict: false, not_strict, ..state.settings.clone() };
         let seen = state.settings_history.version();
         let keys = "synchronous_mode_strict".to_owned();
         commands.push(ChangeSettings { seen, settings, keys, by: who, at }.into());

@@ -254,7 +254,7 @@ fn keeper(
     let has_too_few = state.linking_standbys(keeper).filter(is_synchronous).count()
         < state.settings.sync_policy().count;
     match keeper.filter(|name| {
-        state.settings.is_strict()
+        state.settings.is_always_strict()
             && has_too_few
             && all.get(*name).is_some_and(|findings| !findings.can_clone)
     }) {

@@ -29,8 +29,6 @@ const DEFAULTS: [(&str, &str); 11] = [
 /// Members answer each other every second, so a connection that is silent for this time has failed. The limit does not
 /// apply to logical replication or to backups, whose programs can be silent for much longer.
 const MEMBER_TIMEOUT_S: u64 = 5;
-/// The default of `max_slot_wal_keep_size`. On a small volume, it is a quarter of the volume.
-const SLOT_WAL_MB: u64 = 8192;
 /// The default of `wal_keep_size`, as in Patroni. On a small volume, it is a sixteenth of the volume. A rewind needs the
 /// WAL since the last checkpoint before the fork point, which a later checkpoint would remove.
 const KEPT_WAL_MB: u64 = 128;
@@ -116,6 +114,18 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
     {
         line(&mut main, "wal_init_zero", "off")?;
     }
+    // Not in `howdah.conf`, which a copy of the data would take to a machine without these files.
+    if let Some(libraries) = &settings.session_libraries {
+        line(&mut main, super::SESSION_LIBRARIES, libraries)?;
+    }
+    if settings.keeps_unlogged {
+        let of_user = user.get("recovery_end_command").map_or("", String::as_str);
+        line(
+            &mut main,
+            "recovery_end_command",
+            &format!("({}); {of_user}", crate::data::unlogged::PUT_BACK),
+        )?;
+    }
     let mut forced: Vec<_> = forced.into_iter().map(|(name, _)| name).collect();
     if let Some(slots) = &settings.awaited_slots {
         line(&mut main, "synchronized_standby_slots", slots)?;
@@ -154,7 +164,10 @@ fn defaults(settings: &PgSettings) -> Vec<(&'static str, String)> {
         .filter(|(name, _)| exists(*name))
         .map(|(name, count)| (name, count.to_string()));
     let tls = settings.tls.as_ref().map_or([].as_slice(), |_| &tls::DEFAULTS);
-    let slot_wal_mb = settings.wal_volume_mb.map_or(SLOT_WAL_MB, |mb| SLOT_WAL_MB.min(mb / 4));
+    let slot_wal_mb = match settings.wal_volume_mb {
+        Some(volume_mb) if settings.has_room_for_slots => volume_mb.min(i32::MAX as u64),
+        volume_mb => crate::slots::usual_limit_mb(volume_mb),
+    };
     let slot_wal = format!("{slot_wal_mb}MB");
     let all = DEFAULTS
         .into_iter()

@@ -101,6 +101,14 @@ pub struct PgSettings {
     pub requires_tls: bool,
     /// The value of `synchronized_standby_slots`, if Howdah sets it.
     pub awaited_slots: Option<String>,
+    /// The value of `session_preload_libraries`, if Howdah adds its library to it.
+    pub session_libraries: Option<String>,
+    /// The volume of `pg_wal` has room, so PostgreSQL need not limit the slots. The agent limits those of the members.
+    pub has_room_for_slots: bool,
+    /// The files of unlogged relations are kept for the promotion.
+    pub keeps_unlogged: bool,
+    /// Clients cannot use these databases.
+    pub closed_databases: Vec<String>,
     /// A new leader admits clients only when a standby has flushed its timeline.
     pub is_awaited: bool,
     /// `Timings::standby_silence`, in seconds.
@@ -109,6 +117,8 @@ pub struct PgSettings {
     pub spare_database: Option<String>,
     pub is_standby_cluster: bool,
 }
+
+pub const SESSION_LIBRARIES: &str = "session_preload_libraries";
 
 /// Where a server receives WAL from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Shows regularly that each database works on this member (docs/fitness.md). Each has its own result: good, bad or unknown.
 
 mod libraries;
-mod visit;
+pub(super) mod visit;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,6 +91,7 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
             if result.is_ok() {
                 databases.last_round = Some((postmaster, began, began.elapsed()));
                 databases.report(postgres);
+                databases.close(postgres).await;
                 postgres.checks.databases_checked.send_replace(started_ms);
                 // The start time can have been that of the previous server.
                 is_urgent = postgres.has_unchecked_databases();
@@ -198,6 +199,16 @@ impl Databases {
             Err(Failure::Broken(why)) => return Some(why),
         }
         None
+    }
+
+    async fn close(&self, postgres: &LocalPostgres) {
+        let differing = self.known.iter().filter(|(_, database)| database.collation.is_some());
+        let closed = super::rebuild::after_check(
+            postgres,
+            differing.map(|(name, _)| name.clone()).collect(),
+        )
+        .await;
+        postgres.checks.outcomes.note("which databases must be closed", closed);
     }
 
     fn report(&self, postgres: &LocalPostgres) {

@@ -16,12 +16,13 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT: &str = "SELECT NULL::text, datcollversion, pg_database_collation_actual_version(oid) \
                        FROM pg_database WHERE datname = current_database()";
 /// Version 14 records no version for it, but `initdb` has recorded that of the C library for its other collations.
-const DEFAULT_IN_14: &str = "(SELECT NULL::text, collversion, pg_collation_actual_version(c.oid) \
-                             FROM pg_collation c JOIN pg_database d ON d.datname = current_database() \
-                             WHERE collprovider = 'c' AND collencoding = d.encoding \
-                             AND split_part(collcollate, '.', 1) = split_part(datcollate, '.', 1) LIMIT 1)";
-const OF_INDEXES: &str = "SELECT collname::text, collversion, pg_collation_actual_version(oid) FROM pg_collation \
-                          WHERE collversion IS NOT NULL AND oid IN (SELECT unnest(indcollation::oid[]) FROM pg_index)";
+pub(in crate::problems) const STAND_INS_IN_14: &str = "FROM pg_collation c JOIN pg_database d ON d.datname = current_database() \
+    WHERE collprovider = 'c' AND collencoding = d.encoding AND split_part(collcollate, '.', 1) = split_part(datcollate, '.', 1)";
+/// The collations that an index can use: in a column, in an expression, or within a range or a row.
+pub(in crate::problems) const IN_USE: &str = "FROM pg_collation c WHERE collversion IS NOT NULL AND c.oid IN ( \
+    SELECT unnest(indcollation::oid[]) FROM pg_index UNION SELECT rngcollation FROM pg_range \
+    UNION SELECT refobjid FROM pg_depend JOIN pg_class r ON r.oid = objid AND relkind IN ('i', 'c') \
+      WHERE refclassid = 'pg_collation'::regclass AND classid = 'pg_class'::regclass)";
 
 /// The extensions of the current database whose control file is missing, or a library in PostgreSQL's own directory.
 const MISSING_EXTENSIONS: &str = "WITH libraries AS MATERIALIZED ( \
@@ -91,18 +92,20 @@ async fn missing_extensions(session: &Session) -> Result<Vec<String>, SessionErr
 }
 
 /// The first collation in use whose version differs from the one in the catalog.
-async fn other_collation(
+pub(in crate::problems) async fn other_collation(
     session: &Session,
     database: &str,
     major: u32,
 ) -> Result<Option<Problem>, SessionError> {
     let default = if howdah_pgdata::versions::records_default_collation(major) {
-        DEFAULT
+        DEFAULT.to_owned()
     } else {
-        DEFAULT_IN_14
+        format!(
+            "(SELECT NULL::text, collversion, pg_collation_actual_version(c.oid) {STAND_INS_IN_14} LIMIT 1)"
+        )
     };
     let sql = format!(
-        "SELECT * FROM ({default} UNION ALL {OF_INDEXES}) c (name, recorded, actual) \
+        "SELECT * FROM ({default} UNION ALL SELECT collname::text, collversion, pg_collation_actual_version(c.oid) {IN_USE}) c (name, recorded, actual) \
          WHERE recorded <> actual ORDER BY name NULLS FIRST LIMIT 1"
     );
     let Some(row) = session.query(&sql, &[]).await?.pop() else { return Ok(None) };

@@ -90,8 +90,7 @@ impl Sim {
                     && !state.is_leaving(name)
                     && self.lasting.can_confirm(name)
             });
-            return (state.settings.is_strict() && !has_standby)
-                .then_some(Exception::StrictWithoutStandby);
+            return (state.is_strict() && !has_standby).then_some(Exception::StrictWithoutStandby);
         }
         state.election.as_ref()?;
         // WAL on a timeline that the recovered log lacks cannot be fetched.

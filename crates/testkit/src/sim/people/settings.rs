@@ -2,6 +2,7 @@
 
 use howdah_core::cluster::Unfit;
 use howdah_core::cluster::command::RequestSwitchover;
+use howdah_core::cluster::settings::NotStrict;
 use howdah_core::cluster::settings_history::ChangeSettings;
 use howdah_core::cluster::sync::Mode;
 use howdah_core::report::FailbackWatch;
@@ -28,7 +29,14 @@ impl Sim {
             0 => settings.synchronous_mode = Mode::Off,
             1 => settings.synchronous_mode = Mode::On,
             2 => settings.synchronous_mode = Mode::Quorum,
-            3 => settings.synchronous_mode_strict ^= true,
+            3 => {
+                settings.synchronous_mode_strict ^= true;
+                // In every second version, strict mode follows the members instead of being off.
+                let is_unset = self.state.settings_history.version().is_multiple_of(2)
+                    && self.state.feature_level >= howdah_core::level::V0_7_0;
+                settings.not_strict =
+                    if is_unset { NotStrict::Unset } else { NotStrict::Inherited };
+            }
             4 => settings.synchronous_node_count = 3 - settings.synchronous_node_count,
             5 => settings.ttl_ms = self.chance.between(6_000, 20_000),
             _ => settings.ttl_ms = 5_000,

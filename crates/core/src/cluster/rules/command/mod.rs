@@ -105,6 +105,7 @@ commands! {
     RecordDrill(RecordDrill),
     RecordPresence(RecordPresence),
     RecordSlot(RecordSlot),
+    RecordFoundSlot(RecordFoundSlot),
     Withdraw(Withdraw),
     Overrule(Overrule),
     BeginSequence(BeginSequence),

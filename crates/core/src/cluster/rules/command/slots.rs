@@ -1,13 +1,15 @@
 //! What the members have found out about the permanent slots.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Apply, Rejection};
 use crate::cluster::ClusterState;
 use crate::cluster::rules::apply::Entry;
 use crate::cluster::settings::PermanentSlot;
-use crate::cluster::settings_history::SlotState;
-use crate::ids::{MemberName, WallTime};
+use crate::cluster::settings_history::{FoundSlot, SlotState};
+use crate::ids::{Epoch, MemberName, WallTime};
 
 /// States whether a member has a slot. For a slot in the settings, only the leader does so.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +65,50 @@ impl Apply for RecordSlot {
             Some(result) => state.settings_history.slots.insert(self.slot, result),
             None => state.settings_history.slots.remove(&self.slot),
         };
+        Ok(())
+    }
+
+    fn stamp(&mut self, _: WallTime) {}
+}
+
+/// The leader has a logical slot that the settings do not declare, or no longer has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordFoundSlot {
+    pub epoch: Epoch,
+    pub slot: String,
+    pub definition: Option<PermanentSlot>,
+}
+
+impl Apply for RecordFoundSlot {
+    fn apply(self, state: &mut ClusterState, _: Entry) -> Result<(), Rejection> {
+        let Self { epoch, slot, definition } = self;
+        // The next leader looks for itself.
+        if epoch != state.epoch() {
+            return Ok(());
+        }
+        let is_declared = state.is_or_was_declared(&slot);
+        let history = &mut state.settings_history;
+        let known = history.found_slots.remove(&slot);
+        match (definition, known) {
+            _ if is_declared => {}
+            (Some(definition), _) => {
+                drop(history.found_slots.insert(slot, FoundSlot { definition, epoch }))
+            }
+            // Its user has dropped it. A slot that a change of leader has lost stays where it is, and is reported there.
+            (None, Some(known)) if known.epoch == epoch => {
+                let is_standby = |name: &&MemberName| {
+                    state.leader.as_ref().is_none_or(|record| record.holder != **name)
+                };
+                let left_on: BTreeSet<_> =
+                    state.members.keys().filter(is_standby).cloned().collect();
+                if !left_on.is_empty() {
+                    history
+                        .slots
+                        .insert(slot, SlotState::Removed { definition: known.definition, left_on });
+                }
+            }
+            (None, _) => {}
+        }
         Ok(())
     }
 

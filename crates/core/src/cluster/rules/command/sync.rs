@@ -180,7 +180,7 @@ fn change(
 fn make_asynchronous(state: &mut ClusterState, epoch: Epoch) -> Result<(), Rejection> {
     // Strict mode forbids giving up a recorded quorum. If replication is asynchronous already, the change is permitted,
     // because it only invalidates earlier proposals.
-    if state.settings.is_strict() && state.sync.record().is_some() {
+    if state.is_strict() && state.sync.record().is_some() {
         return Err(Rejection::InvalidQuorum(InvalidQuorum::Strict));
     }
     state.sync = SyncState::Async { since: epoch, generation: state.sync.generation() + 1 };

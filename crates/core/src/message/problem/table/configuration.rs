@@ -195,6 +195,13 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "Howdah cannot check {subject} ({cause})",
             "end the lock or the overload that the message names, or read `howdah logs {member}`; Howdah repeats the check"
         }
+        /// See [Collations](collations.md#when-such-a-member-leads).
+        RebuildsIndexes = "rebuilds_indexes", Error, [PerMember], Problem::RebuildsIndexes { database: name, cause } => {
+            let _failure = cause.as_ref().map_or_else(String::new, |cause| format!("; the last attempt has failed: {cause}"));
+            "clients cannot use database {name} until Howdah has rebuilt the indexes that would give wrong results{_failure}",
+            "pg_stat_progress_create_index shows the progress, and pg_locks a prepared transaction that is in the way; the superuser can log in on the member's socket; \
+             docs/collations.md says how to open the database earlier"
+        }
         /// The machine's C library or ICU has another version. See [Collations](collations.md).
         OtherCollation = "other_collation", ErrorOnLeader, [PerMember],
         Problem::OtherCollation { database: name, collation, recorded, actual } => {

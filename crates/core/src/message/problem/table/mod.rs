@@ -24,6 +24,7 @@ use super::{
     overrides, step_before_vacuum, store_remedy,
 };
 use crate::cluster::backup::{BackupProblem as Backup, StoreTask};
+use crate::cluster::plans::new_defaults::Unchosen;
 use crate::message::{postgres_version, seconds as time};
 use crate::status::problem::{ArchiveObstacle, SlotProblem, VolumeState};
 use crate::status::{Problem, SettingDifferences};

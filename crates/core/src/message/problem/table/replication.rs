@@ -60,11 +60,40 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "end that session with `pg_terminate_backend`, lower `max_standby_streaming_delay`, or run long queries on a \
              standby with the tag `nofailover`"
         }
-        /// Too few synchronous standbys are streaming. To continue without one, set `synchronous_mode_strict` to `false`.
+        /// Too few synchronous standbys are streaming. See [Replication mode](planning.md#replication-mode).
         CommitsWait = "commits_wait", Error, [PerCluster], Problem::CommitsWait(waiting) => {
             let reason = waiting.reason();
+            let way_out = crate::message::WITHOUT_STANDBY;
             "commits are waiting, because {reason}",
-            "start a synchronous standby, or repair its connection to the leader"
+            "start a synchronous standby, or repair its connection to the leader; {way_out}"
+        }
+        /// A release before 0.7.0 has stored its default in the same way as a written value. See the
+        /// [release notes](releases.md#new-defaults-in-070).
+        UnchosenMode = "unchosen_mode", Error, [PerCluster], Problem::UnchosenDefault(Unchosen::Off) => {
+            "a failover can lose acknowledged commits, because synchronous_mode is off, and Howdah cannot tell whether anyone \
+             has chosen that",
+            "run `howdah edit-config -s synchronous_mode=quorum`, or confirm it with `howdah edit-config -s synchronous_mode=off`"
+        }
+        /// As for `unchosen_mode`.
+        UnchosenStrictMode = "unchosen_strict_mode", Error, [PerCluster], Problem::UnchosenDefault(Unchosen::NotStrict) => {
+            "commits continue without any standby, because synchronous_mode_strict is false, and Howdah cannot tell whether \
+             anyone has chosen that",
+            "run `howdah edit-config -s synchronous_mode_strict=null` for the default, or confirm it with \
+             `howdah edit-config -s synchronous_mode_strict=false`"
+        }
+        /// As for `unchosen_mode`. `howdah show-config` names them.
+        UnchosenSubscriptions = "unchosen_subscriptions", Error, [PerCluster], Problem::UnchosenDefault(Unchosen::Subscriptions) => {
+            "a failover can lose rows of the subscriptions that existed before the upgrade, and Howdah cannot tell whether \
+             anyone has chosen that",
+            "run `howdah edit-config -s asynchronous_subscriptions=null` to let them wait for a standby, or confirm their \
+             names with `howdah edit-config -s 'asynchronous_subscriptions=[NAME, ...]'`"
+        }
+        /// See [Canceled commits](applications.md#canceled-commits).
+        CancelableCommits = "cancelable_commits", Warning, [PerMember], Problem::CancelableCommits(cause) => {
+            "a client can cancel a commit that waits for a standby, which then reports success although a failover can lose \
+             it: {cause}",
+            "run `howdah restart {member} --rolling`; if the problem remains, the member's log says why PostgreSQL starts without \
+             the library"
         }
         /// The tags `nosync`, `nofailover` and `replicatefrom` can exclude a standby. If the cluster is meant to have
         /// none, run `howdah edit-config -s synchronous_mode=off`.
@@ -72,16 +101,16 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         Problem::NoSynchronousStandby => {
             "commits do not wait for a standby, because none can be synchronous",
             "start the standbys, or check their tags and lag; until then, only this member has the new writes, and no \
-             other can replace it without their loss (with synchronous_mode_strict, writes would wait instead)"
+             other can replace it without their loss (with synchronous_mode_strict=true, writes would wait instead)"
         }
-        /// These roles, databases or subscriptions have their own `synchronous_commit`. For a subscription, `on` makes a loss
-        /// [rare, but not impossible](safety.md).
+        /// These roles, databases or subscriptions have their own `synchronous_commit`. See
+        /// [Subscriptions](slots.md#subscriptions).
         SynchronousCommitOff = "synchronous_commit_off", Warning, [PerCluster],
         Problem::SyncCommitBypassed { first, others } => {
             let roles = overrides(first, *others);
             "commits of {roles} do not wait until a standby has flushed them, so a failover can lose them",
             "use ALTER ROLE or ALTER DATABASE ... RESET synchronous_commit, or ALTER SUBSCRIPTION ... SET \
-             (synchronous_commit = on)"
+             (synchronous_commit = on); to accept that for a subscription, name it in asynchronous_subscriptions"
         }
         /// The limit is 3 × `ttl`.
         PromotionStuck = "promotion_stuck", Error, [PerMember],
