@@ -46,7 +46,6 @@ async fn clients_reach_the_primary() -> Result<()> {
         crate::programs::the_address_of_a_client_is_known_and_can_be_rejected,
         crate::programs::the_first_database_can_be_dropped_and_created_again,
         crate::programs::the_first_database_can_be_copied_while_the_agent_logs_in,
-        cancelled_wait_for_standbys_is_not_reported_as_success,
         new_connections_wait_during_a_switchover,
         crate::programs::a_switchover_waits_for_slow_logins,
         no_client_reaches_the_old_primary_after_a_failover
@@ -193,51 +192,6 @@ pub(crate) async fn proxy_of_a_primary_that_is_cut_off_returns_nothing_after_a_f
     );
     writer.finish().await;
     cluster.settle().await?;
-    Ok(())
-}
-
-/// PostgreSQL reports a commit as successful even if its wait for standbys was canceled. The proxy reports an error.
-async fn cancelled_wait_for_standbys_is_not_reported_as_success(cluster: &Cluster) -> Result<()> {
-    let leader = cluster.leader().await?;
-    let client = session(&read_write_config(cluster, leader)).await?;
-    client.batch_execute("INSERT INTO t VALUES (-1)").await?;
-    // Suspend the WAL receivers, so that no standby acknowledges the commit.
-    let mut stopped = Vec::new();
-    for index in (0..3).filter(|index| *index != leader) {
-        let receiver = cluster.members[index].walreceiver()?;
-        cluster.members[index].signal(receiver, nix::sys::signal::Signal::SIGSTOP)?;
-        stopped.push((index, receiver));
-    }
-    let cancel = client.cancel_token();
-    let commit = client.batch_execute("BEGIN; INSERT INTO t VALUES (-2); COMMIT");
-    let cancelling = async {
-        wait_for("a commit that waits for standbys", || async {
-            let sql = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-            ensure!(cluster.members[leader].psql(sql)? != "0", "no commit waits");
-            Ok(())
-        })
-        .await?;
-        // Cancel through the proxy, as clients do.
-        let proxy = &cluster.members[leader];
-        let mut socket =
-            tokio::net::TcpStream::connect((proxy.host.as_str(), proxy.write_port)).await?;
-        cancel.cancel_query_raw(&mut socket, tokio_postgres::NoTls).await?;
-        // PostgreSQL signals the backend twice. Like libpq, wait for the end of the request, or the second signal can cancel
-        // the next statement.
-        tokio::io::copy(&mut socket, &mut tokio::io::sink()).await?;
-        anyhow::Ok(())
-    };
-    let (committed, cancelled) = tokio::join!(commit, cancelling);
-    cancelled?;
-    let error = committed.err().context("the commit was reported as successful")?;
-    let code = error.code().map(|code| code.code().to_owned());
-    // SQLSTATE 08007 is transaction_resolution_unknown.
-    ensure!(code.as_deref() == Some("08007"), "{error:?}");
-    for (index, receiver) in stopped {
-        cluster.members[index].signal(receiver, nix::sys::signal::Signal::SIGCONT)?;
-    }
-    // The session remains usable.
-    client.batch_execute("INSERT INTO t VALUES (-3)").await?;
     Ok(())
 }
 

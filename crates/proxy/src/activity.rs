@@ -48,19 +48,15 @@ impl SessionActivity {
         }
     }
 
-    pub fn server_has_sent(&self) {
+    pub fn server_has_sent(&self, chunk: &[u8]) {
         self.transferred.store(true, Relaxed);
         self.asked_ms.store(ANSWERED, Relaxed);
         if let Some(mut login) = self.login() {
-            login.server_has_sent();
+            login.server_has_sent(chunk);
             if login.has_ended() {
-                self.end_login();
+                self.is_logged_in.store(true, Relaxed);
             }
         }
-    }
-
-    pub fn end_login(&self) {
-        self.is_logged_in.store(true, Relaxed);
     }
 
     /// `None` if the login has ended.

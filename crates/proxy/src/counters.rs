@@ -42,8 +42,6 @@ counted! {
     retried,
     /// Cancel requests.
     cancels,
-    /// Commits whose wait for standbys was canceled, and which were reported as errors.
-    cancelled_waits,
     /// Bytes from clients to servers.
     up,
     /// Bytes from servers to clients.
@@ -77,10 +75,6 @@ impl Counters {
 
     pub(crate) fn cancel(&self) {
         self.cancels.fetch_add(1, Relaxed);
-    }
-
-    pub(crate) fn cancelled_wait(&self) {
-        self.cancelled_waits.fetch_add(1, Relaxed);
     }
 
     pub(crate) fn bytes_up(&self, bytes: usize) {

@@ -21,8 +21,6 @@ pub const TOO_MANY_CONNECTIONS: &str = "53300";
 pub const NOT_AUTHORIZED: &str = "28000";
 /// SQLSTATE protocol_violation.
 pub const PROTOCOL_VIOLATION: &str = "08P01";
-/// SQLSTATE transaction_resolution_unknown.
-pub const OUTCOME_UNKNOWN: &str = "08007";
 
 impl ErrorResponse {
     pub fn new(code: &'static str, message: impl Into<String>) -> Self {

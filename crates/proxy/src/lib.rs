@@ -26,7 +26,6 @@ mod login;
 mod login_queue;
 pub mod packet;
 mod relay;
-pub mod response_filter;
 pub mod route;
 mod session;
 mod sessions;

@@ -17,6 +17,9 @@ const ENCRYPTED_CLIENT_SILENCE: Duration = Duration::from_millis(500);
 /// The requests of a login with SCRAM, after the handshake of TLS: the startup message, and two responses.
 const SCRAM_REQUESTS: u8 = 3;
 
+/// The server sends nothing after this message until the client asks, so it ends a chunk.
+const READY_FOR_QUERY: &[u8] = b"Z\0\0\0\x05I";
+
 /// The types of TLS records. They are not encrypted.
 const CHANGE_CIPHER_SPEC: u8 = 20;
 const HANDSHAKE: u8 = 22;
@@ -32,6 +35,8 @@ enum Turn {
 pub struct Login {
     /// The proxy reads the server's messages.
     is_readable: bool,
+    /// The proxy has read ReadyForQuery.
+    is_ready: bool,
     /// The time from the proxy to the server and back.
     round_trip: Duration,
     turn: Turn,
@@ -47,6 +52,7 @@ impl Login {
         let turn_began = Instant::now();
         Self {
             is_readable,
+            is_ready: false,
             round_trip,
             turn: Turn::Client,
             turn_began,
@@ -66,7 +72,8 @@ impl Login {
         }
     }
 
-    pub fn server_has_sent(&mut self) {
+    pub fn server_has_sent(&mut self, chunk: &[u8]) {
+        self.is_ready |= self.is_readable && chunk.ends_with(READY_FOR_QUERY);
         if self.turn == Turn::Server {
             self.pass_turn(Turn::Client);
         }
@@ -77,9 +84,9 @@ impl Login {
         self.turn_began = Instant::now();
     }
 
-    /// Whether the number of turns shows that an encrypted login has ended.
     pub fn has_ended(&self) -> bool {
-        !self.is_readable && self.turn == Turn::Client && self.requests >= SCRAM_REQUESTS
+        self.is_ready
+            || !self.is_readable && self.turn == Turn::Client && self.requests >= SCRAM_REQUESTS
     }
 
     pub fn makes_progress(&self) -> bool {
@@ -120,11 +127,13 @@ mod tests {
             login.client_has_sent(b"p");
             advance(SLOW).await;
             assert!(login.makes_progress());
-            login.server_has_sent();
+            login.server_has_sent(DATA);
         }
         assert!(!login.has_ended(), "only the server's message ends it");
         advance(SILENCE).await;
         assert!(!login.makes_progress());
+        login.server_has_sent(READY_FOR_QUERY);
+        assert!(login.has_ended());
     }
 
     #[tokio::test(start_paused = true)]
@@ -148,7 +157,7 @@ mod tests {
                 chunks.iter().for_each(|chunk| login.client_has_sent(chunk));
                 advance(SLOW).await;
                 assert!(login.makes_progress() && !login.has_ended(), "{turns:?}");
-                login.server_has_sent();
+                login.server_has_sent(DATA);
             }
             assert!(login.has_ended(), "{turns:?}");
         }
@@ -158,7 +167,7 @@ mod tests {
     async fn an_idle_client_with_a_certificate_is_awaited_only_briefly() {
         let mut login = Login::new(false, Duration::ZERO);
         login.client_has_sent(FINISHED);
-        login.server_has_sent();
+        login.server_has_sent(DATA);
         advance(ENCRYPTED_CLIENT_SILENCE).await;
         assert!(!login.makes_progress());
     }

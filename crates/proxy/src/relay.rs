@@ -22,7 +22,6 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 use crate::activity::SessionActivity;
 use crate::counters::Counters;
 use crate::lease_gate::LeaseGate;
-use crate::response_filter::{ResponseFilter, Verdict};
 
 /// Maximum size of a chunk, in bytes.
 const CHUNK: usize = 64 * 1024;
@@ -37,8 +36,6 @@ pub struct Relay {
     client: TcpStream,
     server: TcpStream,
     gate: Arc<LeaseGate>,
-    /// `None` if the session is encrypted, or uses a standby through the read-only port.
-    filter: Option<ResponseFilter>,
     activity: Arc<SessionActivity>,
     counters: Arc<Counters>,
     /// The session has ended without an error, so the connections need no reset.
@@ -56,7 +53,7 @@ impl Drop for Relay {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// The server has closed its side, or the filter has ended the session.
+    /// The server has closed its side.
     Done,
     /// The primary's lease is no longer known to be valid.
     LeaseExpired,
@@ -71,19 +68,10 @@ struct Direction {
     pending: Vec<u8>,
     /// How much of `pending` was sent.
     sent: usize,
-    /// The sender has closed its side, or the filter has ended the session.
+    /// The sender has closed its side.
     eof: bool,
     /// The proxy has closed its side of the connection to the receiver.
     shutdown_sent: bool,
-}
-
-/// How to forward a chunk.
-enum Inspection {
-    /// Forward it unchanged.
-    Pass,
-    /// Forward this data instead. If the flag is set, end the session after it.
-    Replace(Vec<u8>, bool),
-    LeaseExpired,
 }
 
 impl Relay {
@@ -91,26 +79,22 @@ impl Relay {
         client: TcpStream,
         server: TcpStream,
         gate: Arc<LeaseGate>,
-        filter: Option<ResponseFilter>,
         activity: Arc<SessionActivity>,
         counters: Arc<Counters>,
     ) -> Self {
-        Self { client, server, gate, filter, activity, counters, done: false }
+        Self { client, server, gate, activity, counters, done: false }
     }
 
-    /// Forwards data until the server or the filter ends the session, a connection fails, or the
+    /// Forwards data until the server ends the session, a connection fails, or the
     /// lease expires. `first` is data from the server that the client has not received yet.
     pub async fn run(&mut self, first: Vec<u8>) -> Ended {
         let mut up = Direction::default();
         let mut down = Direction::default();
         if !first.is_empty() {
-            self.counters.bytes_down(first.len());
-            match inspect(&self.gate, self.filter.as_mut(), &self.activity, &self.counters, &first)
-            {
-                Inspection::Pass => down.pending = first,
-                Inspection::Replace(bytes, eof) => (down.pending, down.eof) = (bytes, eof),
-                Inspection::LeaseExpired => return Ended::LeaseExpired,
+            if let Err(ended) = from_server(&self.gate, &self.activity, &self.counters, &first) {
+                return ended;
             }
+            down.pending = first;
         }
         let ended = poll_fn(|cx| self.poll(cx, &mut up, &mut down)).await;
         self.done = ended == Ended::Done;
@@ -131,19 +115,14 @@ impl Relay {
             let mut upwards = |chunk: &[u8]| {
                 activity.client_has_sent(chunk);
                 counters.bytes_up(chunk.len());
-                Inspection::Pass
+                Ok(())
             };
             let sent = up.poll(cx, &mut client_reads, &mut server_writes, scratch, &mut upwards);
             if let Poll::Ready(Err(ended)) = sent {
                 return Poll::Ready(ended);
             }
             let gate = &self.gate;
-            let filter = &mut self.filter;
-            let mut downwards = |chunk: &[u8]| {
-                activity.server_has_sent();
-                counters.bytes_down(chunk.len());
-                inspect(gate, filter.as_mut(), activity, counters, chunk)
-            };
+            let mut downwards = |chunk: &[u8]| from_server(gate, activity, counters, chunk);
             match down.poll(cx, &mut server_reads, &mut client_writes, scratch, &mut downwards) {
                 Poll::Ready(Err(ended)) => Poll::Ready(ended),
                 // A server that has closed its side no longer reads either.
@@ -154,31 +133,16 @@ impl Relay {
     }
 }
 
-/// Checks a chunk from the server.
-fn inspect(
+/// Counts a chunk from the server. Fails if it must not be forwarded.
+fn from_server(
     gate: &LeaseGate,
-    filter: Option<&mut ResponseFilter>,
     activity: &SessionActivity,
     counters: &Counters,
     chunk: &[u8],
-) -> Inspection {
-    if !gate.is_open_now() {
-        return Inspection::LeaseExpired;
-    }
-    let Some(filter) = filter else { return Inspection::Pass };
-    let mut out = Vec::new();
-    let verdict = filter.inspect(chunk, &mut out);
-    if filter.is_ready() {
-        activity.end_login();
-    }
-    if verdict != Verdict::Pass && filter.take_detected() {
-        counters.cancelled_wait();
-    }
-    match verdict {
-        Verdict::Pass => Inspection::Pass,
-        Verdict::Replace => Inspection::Replace(out, false),
-        Verdict::End => Inspection::Replace(out, true),
-    }
+) -> Result<(), Ended> {
+    activity.server_has_sent(chunk);
+    counters.bytes_down(chunk.len());
+    if gate.is_open_now() { Ok(()) } else { Err(Ended::LeaseExpired) }
 }
 
 impl Direction {
@@ -189,7 +153,7 @@ impl Direction {
         from: &mut ReadHalf<'_>,
         to: &mut WriteHalf<'_>,
         scratch: &mut [u8],
-        inspect: &mut dyn FnMut(&[u8]) -> Inspection,
+        inspect: &mut dyn FnMut(&[u8]) -> Result<(), Ended>,
     ) -> Poll<Result<(), Ended>> {
         loop {
             if !self.pending.is_empty() {
@@ -209,14 +173,8 @@ impl Direction {
                 self.eof = true;
                 continue;
             }
-            match inspect(chunk) {
-                Inspection::Pass => self.pass(cx, to, chunk)?,
-                Inspection::Replace(bytes, eof) => {
-                    self.eof = eof;
-                    self.pass(cx, to, &bytes)?;
-                }
-                Inspection::LeaseExpired => return Poll::Ready(Err(Ended::LeaseExpired)),
-            }
+            inspect(chunk)?;
+            self.pass(cx, to, chunk)?;
         }
     }
 

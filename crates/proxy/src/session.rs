@@ -61,7 +61,7 @@ async fn begin<'a>(
             ..ErrorResponse::new(TOO_MANY_CONNECTIONS, "sorry, too many clients already")
         })
     });
-    let ClientStartup { client, peer, server, filter, first } =
+    let ClientStartup { client, peer, server, is_encrypted, first } =
         startup::open(listener, counters, client, peer, refusal).await?;
     let Server { stream: server, target, starting, round_trip, .. } = server;
     let source = server.local_addr().ok()?;
@@ -70,7 +70,7 @@ async fn begin<'a>(
         return None;
     };
     tracing::debug!(port = listener.kind.name(), "client {peer} is {source} on {}", target.name);
-    let login = Login::new(filter.is_some(), round_trip);
+    let login = Login::new(!is_encrypted, round_trip);
     let activity = Arc::new(SessionActivity::new(login, listener.has_affinity()));
     let session = Session {
         server: target.name,
@@ -88,7 +88,7 @@ async fn begin<'a>(
     listener.note_login_step();
     drop(starting);
     counters.begin();
-    let relay = Relay::new(client, server, target.gate, filter, activity, counters.clone());
+    let relay = Relay::new(client, server, target.gate, activity, counters.clone());
     Some((registration, relay, first))
 }
 

@@ -167,7 +167,7 @@ mod tests {
         tokio::time::advance(FURTHER_CONNECTIONS).await;
         add(sessions, "n3", true);
         assert_eq!(server(sessions, Fitness::Tolerated), Some("n2"));
-        report.server_has_sent();
+        report.server_has_sent(b"");
         assert_eq!(server(sessions, Fitness::Tolerated), Some("n3"));
     }
 }

@@ -24,8 +24,7 @@ use crate::error_response::{self, CANNOT_CONNECT_NOW, ErrorResponse, PROTOCOL_VI
 use crate::listener::waiting::Client;
 use crate::listener::{Listener, NoServer, Server, Target};
 use crate::packet::{self, StartupRequest};
-use crate::response_filter::ResponseFilter;
-use crate::{PortKind, admission, cancel, connect, header};
+use crate::{admission, cancel, connect, header};
 
 /// How long a client may take for each packet. PostgreSQL's own authentication_timeout is one
 /// minute.
@@ -47,8 +46,7 @@ pub struct ClientStartup<'a> {
     /// The client's address, from its PROXY header if it has one.
     pub peer: SocketAddr,
     pub server: Server<'a>,
-    /// `None` if the session is encrypted, or uses a standby through the read-only port.
-    pub filter: Option<ResponseFilter>,
+    pub is_encrypted: bool,
     /// Data from the server that the client has not received yet.
     pub first: Vec<u8>,
 }
@@ -245,7 +243,7 @@ impl<'a> StartupHandshake<'a> {
         let client = self.client;
         let peer = self.peer;
         let first = Vec::new();
-        Ok(Some(ClientStartup { client, peer, server, filter: None, first }))
+        Ok(Some(ClientStartup { client, peer, server, is_encrypted: true, first }))
     }
 
     /// Begins a session without encryption, after checking the server's first answer.
@@ -265,14 +263,15 @@ impl<'a> StartupHandshake<'a> {
                 false => Some(NO_ANSWER.to_owned()),
             };
             let Some(why) = why else {
-                // Only sessions that can commit need the filter. On the read-only port, these are the sessions with the
-                // primary: a session with a standby ends when the standby becomes the primary.
-                let can_commit = self.listener.kind != PortKind::Read
-                    || self.listener.is_primary(&server.target);
-                let filter = can_commit.then(ResponseFilter::default);
                 let client = self.client;
                 let peer = self.peer;
-                return Ok(Some(ClientStartup { client, peer, server, filter, first }));
+                return Ok(Some(ClientStartup {
+                    client,
+                    peer,
+                    server,
+                    is_encrypted: false,
+                    first,
+                }));
             };
             let target = server.into_target();
             if let Some(refusal) = self.prepare_retry(&target, &why).await? {

@@ -27,7 +27,6 @@ mod proxy_header;
 mod raft_message;
 mod raft_store;
 mod rest;
-mod server_messages;
 mod session;
 mod situation;
 mod startup_packet;
@@ -53,7 +52,6 @@ pub use proxy_header::proxy_header;
 pub use raft_message::raft_message;
 pub use raft_store::raft_store;
 pub use rest::rest;
-pub use server_messages::server_messages;
 pub use session::session;
 pub use startup_packet::startup_packet;
 pub use tool_output::tool_output;
@@ -62,7 +60,7 @@ pub use wal_pages::wal_pages;
 /// The name of a target, and its function.
 pub type Target = (&'static str, fn(&[u8]) -> bool);
 
-pub const TARGETS: [Target; 24] = [
+pub const TARGETS: [Target; 23] = [
     ("apply", apply),
     ("beats", beats),
     ("certificate", certificate),
@@ -82,7 +80,6 @@ pub const TARGETS: [Target; 24] = [
     ("raft_message", raft_message),
     ("raft_store", raft_store),
     ("rest", rest),
-    ("server_messages", server_messages),
     ("session", session),
     ("startup_packet", startup_packet),
     ("tool_output", tool_output),

@@ -172,7 +172,6 @@ tests!(
     raft_message,
     raft_store,
     rest,
-    server_messages,
     session,
     startup_packet,
     tool_output,

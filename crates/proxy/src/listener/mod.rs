@@ -271,12 +271,6 @@ impl Listener {
         let _ = self.routing.clone().wait_for(|routing| !leads_to(routing, target)).await;
     }
 
-    /// Whether the server can commit transactions.
-    pub fn is_primary(&self, target: &Target) -> bool {
-        let routing = self.routing.borrow();
-        routing.primary.as_ref().is_some_and(|gate| Arc::ptr_eq(gate, &target.gate))
-    }
-
     /// Selects a server according to the routes.
     fn target(
         &self,

@@ -28,8 +28,6 @@ pub enum Behavior {
     Decline,
     /// Accepts encryption if it is requested, and then returns all data.
     Encrypt,
-    /// Accepts the client, and answers all further data with this.
-    Reply(Vec<u8>),
 }
 
 /// A mock server, which accepts connections until dropped.
@@ -123,10 +121,7 @@ async fn serve(
         if read == 0 {
             return Ok(());
         }
-        match &behavior {
-            Behavior::Reply(data) => stream.write_all(data).await?,
-            _ => stream.write_all(&buffer[..read]).await?,
-        }
+        stream.write_all(&buffer[..read]).await?;
     }
 }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use howdah_core::BootInstant;
 use howdah_proxy::PortKind;
-use howdah_proxy::route::{PrimaryReads, Topology};
 use tokio::io::AsyncWriteExt;
 
 use crate::mock::*;
@@ -98,33 +97,6 @@ async fn sessions_end_when_their_standby_becomes_the_primary_but_not_when_it_lag
 }
 
 #[tokio::test]
-async fn cancelled_synchronous_commit_is_an_error_on_the_read_only_port_too() {
-    let data = [
-        message(b'N', b"SWARNING\0VWARNING\0C01000\0Mcanceling\0RSyncRepWaitForLSN\0\0"),
-        message(b'C', b"COMMIT\0"),
-        message(b'Z', b"I"),
-    ]
-    .concat();
-    let a = server("n1", Behavior::Reply(data)).await;
-    let (proxy, write, read) = proxy(limits());
-    let topology = topology(1, &[("n1", a.address)]);
-    proxy.update(&Topology { primary_reads: PrimaryReads::Always, ..topology });
-    for (port, address) in [write, read].into_iter().enumerate() {
-        let mut client = accepted_client(address, "n1").await;
-        client.write_all(&message(b'Q', b"COMMIT\0")).await.unwrap();
-        let mut received = Vec::new();
-        while !received.ends_with(&message(b'Z', b"I")) {
-            let more = read_bytes(&mut client, 1).await;
-            assert!(!more.is_empty(), "{}", String::from_utf8_lossy(&received));
-            received.extend(more);
-        }
-        assert_eq!(howdah_proxy::error_response::field(&received[5..], b'C'), Some(&b"08007"[..]));
-        assert!(!received.windows(6).any(|part| part == b"COMMIT"));
-        assert_eq!(proxy.status()[port].counts.cancelled_waits, 1);
-    }
-}
-
-#[tokio::test]
 async fn encrypted_sessions_are_forwarded_unchanged() {
     let a = server("n1", Behavior::Encrypt).await;
     let (proxy, write, _) = proxy(limits());
@@ -136,17 +108,15 @@ async fn encrypted_sessions_are_forwarded_unchanged() {
     let mut direct = tokio::net::TcpStream::connect(write).await.unwrap();
     direct.write_all(&[0x16, 3, 1, 0, 5]).await.unwrap();
     assert_eq!(read_bytes(&mut direct, 5).await, [0x16, 3, 1, 0, 5]);
-    // The proxy must not change data of an encrypted session, even if it looks like a warning.
-    let data = message(b'N', b"VWARNING\0RSyncRepWaitForLSN\0\0");
+    let data = message(b'Q', b"any bytes\0");
     for session in [&mut after_request, &mut direct] {
         session.write_all(&data).await.unwrap();
         assert_eq!(read_bytes(session, data.len()).await, data);
     }
-    assert_eq!(proxy.status()[0].counts.cancelled_waits, 0);
 }
 
 #[tokio::test]
-async fn unencrypted_sessions_are_inspected_after_declined_encryption() {
+async fn a_session_continues_after_declined_encryption() {
     let a = server("n1", Behavior::Decline).await;
     let (proxy, write, _) = proxy(limits());
     proxy.update(&topology(1, &[("n1", a.address)]));
@@ -155,10 +125,6 @@ async fn unencrypted_sessions_are_inspected_after_declined_encryption() {
     assert_eq!(read_bytes(&mut plain, 1).await, b"N");
     plain.write_all(&startup()).await.unwrap();
     assert_eq!(server_name(&mut plain).await, "n1");
-    // The server returns this warning, which the proxy must replace by an error.
-    plain.write_all(&message(b'N', b"VWARNING\0RSyncRepWaitForLSN\0\0")).await.unwrap();
-    assert_eq!(read_bytes(&mut plain, 1).await[0], b'E');
-    assert_eq!(proxy.status()[0].counts.cancelled_waits, 1);
 }
 
 #[tokio::test]

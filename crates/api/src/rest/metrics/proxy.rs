@@ -7,7 +7,7 @@ use super::Page;
 /// Name without prefix, type, help text, and value.
 type ProxyMetric = (&'static str, &'static str, &'static str, fn(&ListenerStatus) -> u64);
 
-const PROXY_METRICS: [ProxyMetric; 13] = [
+const PROXY_METRICS: [ProxyMetric; 12] = [
     ("connections", "gauge", "Open connections", |port| port.connections as u64),
     ("sessions", "gauge", "Open connections that a server has accepted", |port| {
         port.sessions as u64
@@ -36,9 +36,6 @@ const PROXY_METRICS: [ProxyMetric; 13] = [
         |port| port.counts.retried,
     ),
     ("cancels_total", "counter", "Forwarded cancel requests", |port| port.counts.cancels),
-    ("traps_total", "counter", "Commits whose wait for standbys was canceled", |port| {
-        port.counts.cancelled_waits
-    }),
     ("received_bytes_total", "counter", "Bytes from clients", |port| port.counts.up),
     ("sent_bytes_total", "counter", "Bytes to clients", |port| port.counts.down),
 ];
