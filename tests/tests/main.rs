@@ -10,6 +10,7 @@ mod bootstrap;
 mod certificates;
 mod checkers;
 mod compat;
+mod defaults;
 mod deploy;
 mod durable;
 mod early_elections;

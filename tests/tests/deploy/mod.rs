@@ -8,6 +8,7 @@ mod image;
 mod kubernetes;
 mod package;
 mod tutorial;
+mod ways;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
