@@ -1,18 +1,18 @@
 //! Sessions of clients, and the meaning of their errors.
 //!
 //! An operation is `NotExecuted` only if it can never take effect. That is certain if COMMIT was
-//! not sent, or if the server responded to it with an error that means a rollback. If a commit's wait
-//! for the synchronous standbys was canceled, its outcome is `Unknown`, although the server reports
-//! success.
+//! not sent, or if the server responded to it with an error that means a rollback.
+//!
+//! A client cancels a commit that takes long, as drivers do at their time limits. If the server reports success nevertheless,
+//! the commit is acknowledged.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use tokio_postgres::{AsyncMessage, Client, Config, NoTls};
+use tokio_postgres::{Client, Config, NoTls};
 
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
+const CANCEL_AFTER: Duration = Duration::from_millis(250);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// Why an operation did not succeed.
@@ -33,8 +33,6 @@ impl From<tokio_postgres::Error> for OperationError {
 
 pub struct Session {
     pub client: Client,
-    /// Whether a commit's wait for synchronous standbys was canceled.
-    wait_canceled: Arc<AtomicBool>,
     /// The task that reads the server's messages.
     driver: JoinHandle<()>,
 }
@@ -51,26 +49,10 @@ impl Drop for Session {
 /// If the session cannot be opened; nothing was sent that could take effect.
 pub async fn connect(config: &Config) -> Result<Session, String> {
     let opened = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(config.connect(NoTls))).await;
-    let (client, mut connection) =
+    let (client, connection) =
         opened.map_err(|_| "timeout while connecting".to_owned())?.map_err(|why| message(&why))?;
-    let wait_canceled = Arc::new(AtomicBool::new(false));
-    let canceled_flag = Arc::clone(&wait_canceled);
-    let driver = tokio::spawn(async move {
-        loop {
-            match std::future::poll_fn(|cx| connection.poll_message(cx)).await {
-                Some(Ok(AsyncMessage::Notice(notice))) => {
-                    // "canceling wait for synchronous replication ...": committed, but perhaps only
-                    // on this server.
-                    if notice.message().contains("synchronous replication") {
-                        canceled_flag.store(true, Ordering::SeqCst);
-                    }
-                }
-                Some(Ok(_)) => {}
-                Some(Err(_)) | None => return,
-            }
-        }
-    });
-    Ok(Session { client, wait_canceled, driver })
+    let driver = tokio::spawn(async move { drop(connection.await) });
+    Ok(Session { client, driver })
 }
 
 impl Session {
@@ -92,15 +74,21 @@ impl Session {
         let done = with_statement_timeout(work(&self.client))
             .await
             .map_err(OperationError::NotExecuted)??;
-        let committed = with_statement_timeout(self.client.batch_execute("COMMIT")).await;
-        match committed {
-            Ok(Ok(())) if self.wait_canceled.load(Ordering::SeqCst) => {
-                Err(OperationError::Unknown("the wait for standbys was canceled".to_owned()))
-            }
+        match with_statement_timeout(self.commit()).await {
             Ok(Ok(())) => Ok(done),
             Ok(Err(why)) => Err(commit_error(&why)),
             Err(why) => Err(OperationError::Unknown(why)),
         }
+    }
+
+    async fn commit(&self) -> Result<(), tokio_postgres::Error> {
+        let mut commit = std::pin::pin!(self.client.batch_execute("COMMIT"));
+        if let Ok(result) = tokio::time::timeout(CANCEL_AFTER, &mut commit).await {
+            return result;
+        }
+        let cancel = self.client.cancel_token();
+        let _ = tokio::time::timeout(CONNECT_TIMEOUT, Box::pin(cancel.cancel_query(NoTls))).await;
+        commit.await
     }
 
     /// Ends the transaction of an operation that was not executed. Returns whether the session can

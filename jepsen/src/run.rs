@@ -101,7 +101,8 @@ impl Plan {
 /// The protections that can be switched off. Each has an environment variable and its value, with
 /// which a member runs without the protection. All except `guard` need a program that is built with
 /// the feature `fault-injection`.
-pub const WITHOUT: [(&str, &str, &str); 4] = [
+pub const WITHOUT: [(&str, &str, &str); 5] = [
+    ("library", "HOWDAH_TEST_WITHOUT_LIBRARY", "1"),
     ("guard", "HOWDAH_TEST_GUARD_DISABLED", "1"),
     ("store-sync", "HOWDAH_TEST_STORE_UNSYNCED", "1"),
     ("promise", "HOWDAH_TEST_RULE_OFF", "promise"),
@@ -200,7 +201,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
     let available = [net.is_some(), !machines.is_empty(), disks.is_some()];
     let (kinds, mut skipped) = kinds(available, &plan);
     skipped.iter().for_each(|one| println!("SKIPPED {one}"));
-    let has_consumer = consumer::configure(&mut cluster, &plan.mode)?;
+    let has_consumer = consumer::configure(&mut cluster, &plan.mode);
     backups::start(&mut cluster).await?;
     let leader = cluster.leader().await?;
     cluster.members[leader].psql(&tables())?;
@@ -228,10 +229,7 @@ pub async fn run(plan: Plan, dir: &Path) -> Result<Outcome> {
             println!("{} rounds of the heavy load", load.wait_for_round().await?);
         }
         if let Some(subscriber) = subscriber {
-            verdicts.push((
-                "logical consumer".to_owned(),
-                consumer::check(&cluster, subscriber).await?,
-            ));
+            verdicts.extend(consumer::check(&cluster, subscriber).await?);
         }
         let findings = consistency::check(&cluster, &results.faults, RECOVERY_LIMIT).await?;
         verdicts.extend(findings.verdicts);

@@ -124,7 +124,7 @@ pub enum Nemesis {
     Pause,
     /// An operator fences a member for a short time.
     Fence,
-    /// Commits are canceled while they wait for synchronous standbys, so they stop waiting.
+    /// Commits are canceled while they wait for synchronous standbys.
     Cancel,
     /// Continuous checkpoints and switches to new WAL segments.
     Checkpoints,
