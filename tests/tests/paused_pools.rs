@@ -73,7 +73,9 @@ async fn maintenance_only_delays_short_transactions() -> Result<()> {
     cluster.set("ttl=15")?;
     let Some((near, near_proxy)) = Pgbouncer::with_proxy(&cluster, 0).await? else { return Ok(()) };
     let (far, far_proxy) = Pgbouncer::with_proxy(&cluster, 1).await?.context("no PgBouncer")?;
-    until_logged(&cluster, "pgbouncer-1.log", "RESUME command", 1).await?;
+    for log in ["pgbouncer-0.log", "pgbouncer-1.log"] {
+        until_logged(&cluster, log, "RESUME command", 1).await?;
+    }
     let with_options =
         printed(&mut psql(&cluster, &near, "options=-clock_timeout=9s", "SHOW lock_timeout"));
     ensure!(with_options.map_or_else(
