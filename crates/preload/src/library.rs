@@ -1,4 +1,5 @@
-//! Blocks SIGINT, by which PostgreSQL cancels a statement, from just before a commit until its end.
+//! Blocks SIGINT, by which PostgreSQL cancels a statement, from just before a commit until its end. It also keeps background
+//! workers, which `pg_hba.conf` does not affect, out of closed databases.
 //!
 //! Each process of PostgreSQL has one thread. An error of PostgreSQL jumps over these functions, so they own nothing that must
 //! be dropped.
@@ -12,6 +13,7 @@ use core::ptr::{null, null_mut};
 const SIGINT: c_int = 2;
 const SIG_BLOCK: c_int = 0;
 const SIG_UNBLOCK: c_int = 1;
+const FATAL: c_int = 22;
 
 // The values of `XactEvent`.
 const COMMIT: c_int = 0;
@@ -44,7 +46,9 @@ unsafe extern "C" {
     fn sigaddset(set: *mut SignalSet, signal: c_int) -> c_int;
     fn sigprocmask(how: c_int, set: *const SignalSet, old: *mut SignalSet) -> c_int;
     fn sigtimedwait(set: *const SignalSet, info: Pointer, timeout: *const [c_long; 2]) -> c_int;
+    fn snprintf(text: *mut c_char, size: usize, format: *const c_char, ...) -> c_int;
     fn strchr(text: *const c_char, character: c_int) -> *const c_char;
+    fn strstr(text: *const c_char, part: *const c_char) -> *const c_char;
     fn unsetenv(name: *const c_char) -> c_int;
 }
 
@@ -63,6 +67,13 @@ struct Server {
     interrupt_pending: *mut c_int,
     active_portal: *const Pointer,
     top_memory_context: *const Pointer,
+    background_worker: *const Pointer,
+    parallel_worker: *const c_int,
+    database: *const u32,
+    database_name: unsafe extern "C" fn(u32) -> *const c_char,
+    begin_error: unsafe extern "C" fn(c_int, *const c_char) -> bool,
+    error_message: unsafe extern "C" fn(*const c_char, ...) -> c_int,
+    finish_error: unsafe extern "C" fn(*const c_char, c_int, *const c_char),
 }
 
 /// `None` until the callbacks are installed.
@@ -95,6 +106,13 @@ fn find_server() -> Option<Server> {
             interrupt_pending: symbol(c"InterruptPending")?,
             active_portal: symbol(c"ActivePortal")?,
             top_memory_context: symbol(c"TopMemoryContext")?,
+            background_worker: symbol(c"MyBgworkerEntry")?,
+            parallel_worker: symbol(c"ParallelWorkerNumber")?,
+            database: symbol(c"MyDatabaseId")?,
+            database_name: symbol(c"get_database_name")?,
+            begin_error: symbol(c"errstart")?,
+            error_message: symbol(c"errmsg")?,
+            finish_error: symbol(c"errfinish")?,
         })
     }
 }
@@ -158,6 +176,9 @@ unsafe extern "C" fn on_transaction(event: c_int, _: Pointer) {
     // SAFETY: there is one thread, and the server calls this within a transaction.
     unsafe {
         let Some(server) = SERVER else { return };
+        if event == PRE_COMMIT {
+            end_worker_of_closed_database(&server);
+        }
         match event {
             // A transaction without an id has nothing to wait for.
             PRE_COMMIT if (server.transaction_id)() != 0 => block(&server),
@@ -174,6 +195,29 @@ unsafe extern "C" fn on_transaction(event: c_int, _: Pointer) {
             }
             ABORT => unblock(true),
             _ => {}
+        }
+    }
+}
+
+/// A worker's first transaction is the one that connects it to its database.
+unsafe fn end_worker_of_closed_database(server: &Server) {
+    // SAFETY: this runs within a transaction, and the buffer has room for the longest name.
+    unsafe {
+        // Parallel workers belong to a session that was admitted, such as the one that rebuilds the indexes.
+        if server.background_worker.read().is_null() || server.parallel_worker.read() >= 0 {
+            return;
+        }
+        let closed = (server.setting)(c"howdah.closed_databases".as_ptr(), true, false);
+        if closed.is_null() || server.database.read() == 0 {
+            return;
+        }
+        let name = (server.database_name)(server.database.read());
+        let mut entry = [0; 1024];
+        snprintf(entry.as_mut_ptr(), entry.len(), c"/%s/".as_ptr(), name);
+        if !strstr(closed, entry.as_ptr()).is_null() && (server.begin_error)(FATAL, null()) {
+            let text = c"database \"%s\" is closed until Howdah has rebuilt its indexes";
+            (server.error_message)(text.as_ptr(), name);
+            (server.finish_error)(c"howdah".as_ptr(), 0, null());
         }
     }
 }

@@ -4,6 +4,8 @@ use anyhow::{Result, ensure};
 use howdah_tests::{Cluster, Options, ask, wait_for};
 use nix::sys::signal::Signal;
 
+use crate::ordinary::superuser_gets;
+
 const TABLE: &str = "CREATE UNLOGGED TABLE u (id serial PRIMARY KEY, place point, tags int[], note text); \
     CREATE INDEX ON u USING gist (place); CREATE INDEX ON u USING gin (tags); GRANT ALL ON u, u_id_seq TO tester";
 /// Some rows need TOAST.
@@ -120,6 +122,7 @@ async fn a_new_leader_rebuilds_indexes_of_another_collation_before_it_opens_thei
          CREATE INDEX ON names (waits(name)); \
          CREATE TYPE pair AS (name text COLLATE aged); CREATE TABLE pairs (pair pair PRIMARY KEY, id int UNIQUE)",
     )?;
+    old.psql("CREATE SUBSCRIPTION s CONNECTION 'host=/nonexistent' PUBLICATION p WITH (connect = false); ALTER SUBSCRIPTION s ENABLE")?;
     old.psql("BEGIN; SELECT pg_advisory_xact_lock(1); PREPARE TRANSACTION 'lock'")?;
     let rebuilt = "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class \
                    WHERE relkind = 'i' AND relnamespace = 'public'::regnamespace AND relfilenode <> oid";
@@ -144,6 +147,9 @@ async fn a_new_leader_rebuilds_indexes_of_another_collation_before_it_opens_thei
         Ok(())
     })
     .await?;
+    let log = "SELECT string_agg(pg_read_file('log/' || name), '') LIKE '%is closed until Howdah has%' FROM pg_ls_logdir()";
+    superuser_gets(new, log, "t").await?;
+    new.psql("ALTER SUBSCRIPTION s DISABLE")?;
     new.psql("ROLLBACK PREPARED 'lock'")?;
     let after =
         wait_for("a client is admitted", || async { new.psql_as_client("postgres", rebuilt) })

@@ -214,7 +214,7 @@ async fn other_collations(
     let (mut collations, mut refreshes) = (Vec::new(), Vec::new());
     let differing = |from: &str| {
         format!(
-            "SELECT * FROM (SELECT c.oid, c.oid::regcollation::text, collversion {from} OFFSET 0) c WHERE collversion <> pg_collation_actual_version(oid)"
+            "SELECT * FROM (SELECT c.oid, c.oid::regcollation::text AS name, collversion {from} OFFSET 0) c WHERE collversion <> pg_collation_actual_version(oid)"
         )
     };
     let mut named = session.query(&differing(IN_USE), &[]).await?;

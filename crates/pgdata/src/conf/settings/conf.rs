@@ -118,6 +118,10 @@ pub fn render_conf(settings: &PgSettings, now: &Dynamic) -> Result<Rendered, Set
     if let Some(libraries) = &settings.session_libraries {
         line(&mut main, super::SESSION_LIBRARIES, libraries)?;
     }
+    if !settings.closed_databases.is_empty() {
+        let names = settings.closed_databases.join("/").replace(char::is_control, " ");
+        line(&mut main, "howdah.closed_databases", &format!("/{names}/"))?;
+    }
     if settings.keeps_unlogged {
         let of_user = user.get("recovery_end_command").map_or("", String::as_str);
         line(
