@@ -158,6 +158,10 @@ fn role_section(role: &Role) -> Value {
     section
 }
 
+/// The settings that are sections or lists.
+pub(crate) const WITH_SEVERAL_VALUES: [&str; 5] =
+    ["slots", "backup", "postgresql", "parameters", "pg_hba"];
+
 fn settings(section: &At<'_>) -> Result<Value> {
     if section.entries()?.is_empty() {
         return section
@@ -165,8 +169,7 @@ fn settings(section: &At<'_>) -> Result<Value> {
     }
     let mut open = section.entries()?;
     while let Some((name, at)) = open.pop() {
-        let has_several_values =
-            ["slots", "backup", "postgresql", "parameters", "pg_hba"].contains(&name.as_str());
+        let has_several_values = WITH_SEVERAL_VALUES.contains(&name.as_str());
         if has_several_values && at.with_value()?.value.is_object() && name == "postgresql" {
             open.extend(at.entries()?);
         }
@@ -341,6 +344,15 @@ mod tests {
                     f: {access: {}, schemas: {s: , t: {owner: a, access: {b: read}}}}}";
         let desired = read(text).unwrap();
         assert_eq!(read(&desired.document().to_string()), Ok(desired));
+    }
+
+    #[test]
+    fn a_setting_without_a_value_is_omitted_and_null_is_not() {
+        let bare = "settings:\n  ttl: ~\n  synchronous_mode_strict: # true\n  backup:\n    retention_policy: # 365d\n    \
+                    drill: null\n  postgresql:\n    parameters:\n      archive_command:\n";
+        let written = "settings: {ttl: null, backup: {drill: null}, postgresql: {parameters: {}}}";
+        assert_eq!(read(bare), read(written));
+        assert!(read(bare).unwrap().document().to_string().contains(r#""drill":null"#));
     }
 
     #[test]

@@ -29,8 +29,14 @@ pub(crate) fn parse(file: &Arc<Path>, text: &str) -> Result<Node, serde_saphyr::
     if text.split(['\n', '\r']).all(only_comments) {
         return Ok(Node { place: Place::Whole, value: Value::Map(Vec::new()) });
     }
-    let raw: RawNode = serde_saphyr::from_str_with_options(text, options)?;
-    Ok(Source { file, text }.node(raw))
+    let mut raw: RawNode = serde_saphyr::from_str_with_options(text, options)?;
+    let source = Source { file, text };
+    if let RawValue::Map(entries) = &mut raw.0.value {
+        for (_, _, section) in entries.iter_mut().filter(|(key, ..)| key.is_any_of(&["settings"])) {
+            source.omit_bare_settings(section);
+        }
+    }
+    Ok(source.node(raw))
 }
 
 pub(crate) const QUOTE_IT: &str =
@@ -85,6 +91,12 @@ enum RawKey {
     Parsed(String, Location),
 }
 
+impl RawKey {
+    fn is_any_of(&self, names: &[&str]) -> bool {
+        matches!(self, Self::Text(key) if names.contains(&key.as_str()))
+    }
+}
+
 struct Source<'a> {
     file: &'a Arc<Path>,
     text: &'a str,
@@ -126,14 +138,30 @@ impl Source<'_> {
     fn slots(&self, mut section: RawNode) -> RawNode {
         if let RawValue::Map(entries) = &mut section.0.value {
             for (_, _, RawNode(slot)) in entries {
-                let word = self.text_at(&slot.defined).unwrap_or_default();
-                let is_written = word == "~" || word.eq_ignore_ascii_case("null");
-                if matches!(slot.value, RawValue::Null) && !is_written {
+                if self.is_bare(slot) {
                     slot.value = RawValue::Map(Vec::new());
                 }
             }
         }
         section
+    }
+
+    /// In a file for `howdah apply`, the word `null` gives up a setting. A key whose value is only a comment, or an empty
+    /// variable of a template, counts as omitted. Sections and lists stay, because their readers refuse them.
+    fn omit_bare_settings(&self, section: &mut RawNode) {
+        let RawValue::Map(entries) = &mut section.0.value else { return };
+        entries.retain_mut(|(key, _, node)| {
+            if !key.is_any_of(&["slots"]) {
+                self.omit_bare_settings(node);
+            }
+            key.is_any_of(&crate::desired::WITH_SEVERAL_VALUES) || !self.is_bare(&node.0)
+        });
+    }
+
+    /// Whether nothing follows the key, not even the word `null`.
+    fn is_bare(&self, node: &Spanned<RawValue>) -> bool {
+        let word = self.text_at(&node.defined).unwrap_or_default();
+        matches!(node.value, RawValue::Null) && word != "~" && !word.eq_ignore_ascii_case("null")
     }
 
     fn text_at(&self, at: &Location) -> Option<&str> {
