@@ -194,7 +194,7 @@ fn first_commands(
     let operation = Operation::Recover;
     let audit = Audit { id, at, who: who.clone(), from, through, operation, end: None };
     let mut commands = vec![BeginAudit { audit, is_of_chart: false }.into()];
-    if allow_async && state.is_strict() {
+    if allow_async && state.settings.is_always_strict() {
         // Members of 0.6.0 cannot store more than the value.
         let not_strict =
             if state.feature_level >= V0_7_0 { NotStrict::Written } else { NotStrict::Inherited };

@@ -69,7 +69,8 @@ pub(super) fn describe(
     let (after, leader) =
         state.after_recovery(plan, &members.iter().filter_map(end_of).collect::<Vec<_>>());
     let of_strict_mode = leader
-        .filter(|_| !request.allow_async)
+        // The election ends the recorded quorum, so the default lets commits continue.
+        .filter(|_| !request.allow_async && after.settings.is_always_strict())
         .and_then(|name| of_strict_mode(&after, plan, &name));
     let commits_wait = of_strict_mode.is_some();
     let mut warnings =
