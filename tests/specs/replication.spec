@@ -32,7 +32,7 @@ Scenario: a synchronous standby that does not replay is replaced, even in mainte
   PATCH n1 /config {"pause": null, "maximum_lag_on_syncnode": -1, "postgresql": {"parameters": {"synchronous_commit": "on"}}} => 200
 
 Scenario: commits wait for two standbys, and then for one again
-  PATCH n1 /config {"synchronous_node_count": 2, "synchronous_mode_strict": null} => 200
+  PATCH n1 /config {"synchronous_node_count": 2, "synchronous_mode_strict": false} => 200
   within 10 s: the synchronous standbys are n2 n3
   within 3 s: GET n2 /sync => 200
   within 3 s: GET n3 /sync => 200
@@ -49,7 +49,7 @@ Scenario: the synchronous standby takes over from a leader that was stopped in m
   within 24 s: n3 is the primary
   within 10 s: GET n3 /history => 200 "n3"
   within 10 s: shell: cat calls => on_role_change primary test
-  PATCH n3 /config {"synchronous_mode": null, "master_start_timeout": 0} => 200
+  PATCH n3 /config {"synchronous_mode": false, "master_start_timeout": 0} => 200
   within 20 s: a write on n3 reaches n2
   GET n3 /config => 200 "primary_start_timeout":0
 

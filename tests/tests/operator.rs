@@ -305,10 +305,9 @@ async fn reload_applies_parameters_and_reports_pending_restarts(
     ensure!(advice.is_empty(), "{advice}");
     // The cluster keeps the settings with which it was created.
     cluster.options.synchronous_mode = Some("on".to_owned());
-    cluster.options.is_strict = true;
     cluster.configure()?;
     let text = expect(cluster, 0, &["reload"])?;
-    let ignored = |line: &&str| line.contains("ignored") && line.ends_with("dcs.synchronous_mode");
+    let ignored = |line: &&str| line.contains("ignored") && line.contains("dcs.synchronous_mode,");
     ensure!(text.lines().filter(ignored).count() == 3, "{text}");
     let file = cluster.members[leader].dir.join("howdah.yml").display().to_string();
     let text = expect(cluster, 0, &["config", "check", "--running", &file])?;

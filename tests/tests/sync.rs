@@ -33,7 +33,7 @@ async fn in_strict_mode() -> Result<()> {
 
 #[tokio::test]
 async fn without_strict_mode() -> Result<()> {
-    let mut cluster = Cluster::healthy("sync", Options::default()).await?;
+    let mut cluster = Cluster::healthy("sync", Options::synchronous("quorum", false)).await?;
     ask!(cluster, without_standbys_writes_wait_only_in_strict_mode);
     cluster.check_logs()
 }
@@ -103,12 +103,12 @@ async fn failures_and_changes_of_the_leader_lose_no_acknowledged_write(
     cluster.members[leader]
         .psql("CREATE ROLE hasty; ALTER ROLE hasty SET synchronous_commit = local")?;
     println!("{}", cluster.wait_for_problem(leader, "commits of role hasty (local)").await?);
-    // A subscription is also reported, because it does not wait for standbys by default. Its publisher does not exist.
+    // A subscription is also reported, if it has such a value. Its publisher does not exist.
     cluster.members[leader].psql(
-        "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false); \
-         ALTER SUBSCRIPTION s ENABLE",
+        "CREATE SUBSCRIPTION s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p \
+         WITH (connect = false, synchronous_commit = local); ALTER SUBSCRIPTION s ENABLE",
     )?;
-    let wanted = "role hasty (local), subscription s in database postgres (off)";
+    let wanted = "role hasty (local), subscription s in database postgres (local)";
     println!("{}", cluster.wait_for_problem(leader, wanted).await?);
     cluster.members[leader].psql(
         "ALTER SUBSCRIPTION s DISABLE; ALTER SUBSCRIPTION s SET (slot_name = NONE); DROP SUBSCRIPTION s; \

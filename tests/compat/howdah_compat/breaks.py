@@ -20,9 +20,18 @@ BREAKS = {
 
 # The words in the release notes, the place of the default in the contract, and the new default.
 NEW_DEFAULTS: dict[str, tuple[tuple[str, ...], str | None]] = {
-    "--synchronous-mode off": (("commands", "demo", "options", "--synchronous-mode", "default"), "quorum"),
-    "synchronous_mode: off": (("configuration", "bootstrap.dcs.synchronous_mode", "default"), "quorum"),
-    "synchronous_mode_strict: false": (("configuration", "bootstrap.dcs.synchronous_mode_strict", "default"), None),
+    "--synchronous-mode off": (
+        ("commands", "demo", "options", "--synchronous-mode", "default"),
+        "quorum",
+    ),
+    "synchronous_mode: off": (
+        ("configuration", "bootstrap.dcs.synchronous_mode", "default"),
+        "quorum",
+    ),
+    "synchronous_mode_strict: false": (
+        ("configuration", "bootstrap.dcs.synchronous_mode_strict", "default"),
+        None,
+    ),
     "retentionPolicy": (("chart", "defaults", "backup", "retentionPolicy"), ""),
 }
 

@@ -119,7 +119,9 @@ def compare_state(
             current = new["config"].get(key)
             # The `false` that nobody has written becomes the new default when the level has risen.
             is_new_default = key == "synchronous_mode_strict" and current is True
-            check(current == value or is_new_default, f"setting {key}", f"was {value}, is {current}")
+            check(
+                current == value or is_new_default, f"setting {key}", f"was {value}, is {current}"
+            )
 
     tokens = {token["name"]: token for token in new["tokens"]}
     for token in old["tokens"]:

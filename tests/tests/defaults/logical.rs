@@ -54,8 +54,8 @@ async fn a_subscriber_and_a_subscription_miss_nothing() -> Result<()> {
     })
     .await?;
     cluster.members[index].kill_processes();
-    signal_receivers(&cluster, index, Signal::SIGCONT)?;
 
+    // The agents of the standbys end the suspended receivers.
     let new = &cluster.members[cluster.other_leader(index).await?];
     new.psql("INSERT INTO t SELECT generate_series(1, 20)")?;
     other.has_at_least_rows_of(|sql| new.psql(sql)).await?;
