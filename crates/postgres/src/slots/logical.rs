@@ -13,6 +13,7 @@ use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::session::{self, Probe, Session, SessionError, Slot};
 use howdah_pgdata::slots::{self, SlotChange};
 use howdah_pgdata::versions;
+use tokio::time::{Instant, sleep};
 
 use super::Slots;
 use super::permanent::difference;
@@ -22,6 +23,8 @@ use crate::error::RequestError;
 pub(super) const LIMIT: Duration = Duration::from_secs(4);
 /// Advancing a slot reads all WAL in between, and keeps no progress if it is cancelled.
 const ADVANCE_LIMIT: Duration = Duration::from_secs(3600);
+/// How long a standby waits for the WAL of a slot that it is copying, before it begins again.
+const REPLAY_LIMIT: Duration = Duration::from_secs(10);
 /// The SQLSTATE if the WAL of a slot was removed.
 const NO_SUCH_FILE: &str = "58P01";
 
@@ -191,23 +194,24 @@ impl Slots {
         {
             return Ok(());
         }
-        let (state, Some(oldest), Some(replayed)) = (
-            self.context.state(),
-            oldest_wal(&self.data, self.context.data_dir()).await,
-            probe.replay_lsn,
-        ) else {
+        let Some(oldest) = oldest_wal(&self.data, self.context.data_dir()).await else {
             return Ok(());
         };
+        let state = self.context.state();
         let Some(leader) = state.held() else { return Ok(()) };
         let source = self.roles.source(
             &leader.holder,
             &self.context.config.postgresql.authentication.rewind.username,
         )?;
         let leader = rewind::connect(&source, &self.roles.passwords()?.1, LIMIT).await?;
-        let sql = "SELECT pg_read_binary_file('pg_replslot/' || slot_name || '/state') FROM pg_replication_slots
-            WHERE slot_name = $1 AND restart_lsn >= $2::text::pg_lsn AND confirmed_flush_lsn <= $3::text::pg_lsn";
-        let rows = leader.query(sql, &[&name, &oldest.to_string(), &replayed.to_string()]).await?;
+        let sql = "SELECT pg_read_binary_file('pg_replslot/' || slot_name || '/state'), confirmed_flush_lsn::text
+            FROM pg_replication_slots WHERE slot_name = $1 AND restart_lsn >= $2::text::pg_lsn AND confirmed_flush_lsn IS NOT NULL";
+        let rows = leader.query(sql, &[&name, &oldest.to_string()]).await?;
         let Some(row) = rows.first() else { return Ok(()) };
+        // Under steady writes, a fast consumer is always ahead of where the replay was before this query.
+        if !replays_soon(session, session::get(row, 1, "its position")?).await? {
+            return Ok(());
+        }
         // PostgreSQL removes a directory with this suffix when it starts.
         let unfinished = self.slot_dir(&format!("{name}.tmp"));
         std::fs::create_dir_all(&unfinished).context("create", &unfinished)?;
@@ -216,4 +220,17 @@ impl Slots {
         tracing::info!(slot = name, "copied a logical slot from the leader");
         Ok(files::sync_parent(&unfinished)?)
     }
+}
+
+/// Whether this standby replays the WAL up to this position within [`REPLAY_LIMIT`].
+async fn replays_soon(session: &Session, position: &str) -> Result<bool, SessionError> {
+    let sql = "SELECT WHERE pg_is_in_recovery() AND pg_last_wal_replay_lsn() >= $1::text::pg_lsn";
+    let began = Instant::now();
+    while began.elapsed() < REPLAY_LIMIT {
+        if !session.query(sql, &[&position]).await?.is_empty() {
+            return Ok(true);
+        }
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(false)
 }
