@@ -33,6 +33,8 @@ pub struct CheckResults {
     pub async_subscriptions: watch::Sender<Option<BTreeSet<String>>>,
     /// The databases whose indexes were built with another collation than this machine's.
     pub(crate) other_collations: watch::Sender<BTreeSet<String>>,
+    /// The `xmin` of each database's row in `pg_database`.
+    pub(crate) database_rows: watch::Sender<BTreeMap<String, String>>,
     /// The server has just become the primary, and the first check of its databases may still close some.
     pub(crate) is_newly_open: AtomicBool,
     /// `None` unless the server is a primary that answers.

@@ -32,6 +32,8 @@ const CONSENT_INTERVAL: Duration = Duration::from_secs(2);
 const MARK: &str = "howdah.rebuilds_for";
 const MARKED: &str = "SELECT datname::text, substr(c, 21)::oid[] FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase, \
     unnest(setconfig) c WHERE setrole = 0 AND c LIKE 'howdah.rebuilds_for=%'";
+const ROW_VERSIONS: &str =
+    "SELECT datname::text, xmin::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
 const OTHER_DEFAULT: &str = "SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2 \
     AND CASE WHEN datcollversion IS NOT NULL THEN datcollversion <> pg_database_collation_actual_version(oid) END";
 /// The catalog names only the collations of plain columns. Expressions, predicates, and types such as `jsonb`, ranges and rows
@@ -62,13 +64,34 @@ async fn marked(session: &Session) -> Result<BTreeMap<String, Vec<u32>>, Session
         .collect()
 }
 
+/// A standby that lags can replay a whole rebuild between two looks at the mark. The rebuild also changes the database's row,
+/// which makes the last check of the databases void.
+async fn notice_missed_rebuilds(
+    postgres: &LocalPostgres,
+    session: &Session,
+) -> Result<(), SessionError> {
+    let mut versions = BTreeMap::new();
+    for row in session.query(ROW_VERSIONS, &[]).await? {
+        versions.insert(get(&row, 0, "a database")?, get(&row, 1, "its version")?);
+    }
+    let before = postgres.checks.database_rows.send_replace(versions.clone());
+    for (name, version) in &versions {
+        if before.get(name).is_some_and(|old| old != version) && !is_settled(postgres, name).await {
+            postgres.checks.databases_checked.send_replace(0);
+            postgres.context.check_now.send_replace(());
+        }
+    }
+    Ok(())
+}
+
 /// On a primary, closes the databases that are known to differ. The next check of all databases can close further ones.
 pub(crate) async fn before_clients(postgres: &LocalPostgres) -> Result<(), RequestError> {
+    let session = postgres.sessions.session(LIMIT).await?;
+    notice_missed_rebuilds(postgres, &session).await?;
     let may_differ = postgres.has_unchecked_databases() || is_likely(postgres);
     postgres.checks.is_newly_open.store(may_differ, Ordering::Relaxed);
     let mut names = postgres.checks.other_collations.borrow().clone();
     if may_differ {
-        let session = postgres.sessions.session(LIMIT).await?;
         names.extend(marked(&session).await?.into_keys());
         if versions::records_default_collation(postgres.install().major) {
             // A database whose locale this machine lacks causes an error, but admits no client either.
@@ -121,6 +144,10 @@ pub(super) async fn closed_databases(postgres: &LocalPostgres) -> Result<(), Req
     }
     let session = postgres.sessions.for_checks(LIMIT).await?;
     let marks = marked(&session).await?;
+    // While the leader differs, the check would close nothing.
+    if !postgres.state().leader_has(Unfit::OtherCollation) {
+        notice_missed_rebuilds(postgres, &session).await?;
+    }
     close(postgres, marks.keys().cloned().collect()).await?;
     let mut failure = None;
     for name in closed::read(&postgres.data_dir()) {
@@ -172,6 +199,8 @@ async fn rebuild(
     let indexes = session.query(INDEXES, &[&collations]).await?;
     let alter = format!("ALTER DATABASE {}", identifier(database));
     let unmark = format!("{alter} RESET {MARK}");
+    // This changes nothing but the version of the row.
+    last.push(format!("{alter} ALLOW_CONNECTIONS true"));
     last.push(unmark.clone());
     let work = async {
         if !indexes.is_empty() {
