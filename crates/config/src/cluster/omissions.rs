@@ -49,7 +49,8 @@ mod tests {
         maximum_lag_on_failover: 0, slots: {cdc: {database: shop, plugin: pgoutput}, barman: {type: physical}}, \
         backup: {retention_policy: 365d, schedule: '0 * * * *', drill: '0 5 * * 0'}, \
         postgresql: {pg_hba: [hostssl shop app all cert], parameters: {wal_level: logical, archive_mode: on, \
-        archive_command: 'push %p', synchronous_commit: remote_apply, max_slot_wal_keep_size: -1, work_mem: 4MB}}}";
+        archive_command: 'push %p', synchronous_commit: remote_apply, max_slot_wal_keep_size: -1, \
+        max_prepared_transactions: 5, track_commit_timestamp: on, work_mem: 4MB}}}";
 
     fn replaced(current: &Settings, text: &str) -> Edited {
         edit(current, Edit::Replace(from_yaml(Path::new("f"), text).unwrap()), None).unwrap()

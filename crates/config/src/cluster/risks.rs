@@ -51,6 +51,12 @@ impl Change {
             {
                 "the consumer of a slot may lose its position"
             }
+            "max_prepared_transactions" if new.is_none() => {
+                "PostgreSQL does not start while a prepared transaction exists"
+            }
+            "track_commit_timestamp" if new.is_none() && !is_off(old) => {
+                "the times of all commits are removed"
+            }
             "asynchronous_subscriptions"
                 if new.map(|names| names.lines().count())
                     > old.map(|names| names.lines().count()) =>
