@@ -158,10 +158,6 @@ fn role_section(role: &Role) -> Value {
     section
 }
 
-/// The settings that are sections or lists.
-pub(crate) const WITH_SEVERAL_VALUES: [&str; 5] =
-    ["slots", "backup", "postgresql", "parameters", "pg_hba"];
-
 fn settings(section: &At<'_>) -> Result<Value> {
     if section.entries()?.is_empty() {
         return section
@@ -169,7 +165,7 @@ fn settings(section: &At<'_>) -> Result<Value> {
     }
     let mut open = section.entries()?;
     while let Some((name, at)) = open.pop() {
-        let has_several_values = WITH_SEVERAL_VALUES.contains(&name.as_str());
+        let has_several_values = crate::schema::value::WITH_SEVERAL_VALUES.contains(&name.as_str());
         if has_several_values && at.with_value()?.value.is_object() && name == "postgresql" {
             open.extend(at.entries()?);
         }
@@ -352,7 +348,7 @@ mod tests {
                     drill: null\n  postgresql:\n    parameters:\n      archive_command:\n";
         let written = "settings: {ttl: null, backup: {drill: null}, postgresql: {parameters: {}}}";
         assert_eq!(read(bare), read(written));
-        assert!(read(bare).unwrap().document().to_string().contains(r#""drill":null"#));
+        assert_ne!(read(bare), read(&written.replace("drill: null", "")));
     }
 
     #[test]

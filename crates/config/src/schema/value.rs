@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(crate) use parse::{QUOTE_IT, dropped_text, parse};
+pub(crate) use parse::{QUOTE_IT, WITH_SEVERAL_VALUES, dropped_text, parse};
 
 /// The position of a value.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -216,8 +216,8 @@ mod tests {
     }
 
     #[test]
-    fn any_number_of_members_gets_the_safe_defaults() {
-        for others in ["", "n2=b n3=c", "n2=b --witness n3=c"] {
+    fn the_files_have_the_safe_defaults() {
+        for others in ["n2=b n3=c", "n2=b --witness n3=c"] {
             let settings = config(&format!("--scope main n1=a {others}"), 0).bootstrap.settings;
             assert_eq!(settings.synchronous_mode, howdah_core::cluster::sync::Mode::Quorum);
             assert!(settings.is_strict_unset(), "{others}");

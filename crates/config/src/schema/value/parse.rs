@@ -39,6 +39,10 @@ pub(crate) fn parse(file: &Arc<Path>, text: &str) -> Result<Node, serde_saphyr::
     Ok(source.node(raw))
 }
 
+/// The settings that are sections or lists.
+pub(crate) const WITH_SEVERAL_VALUES: [&str; 5] =
+    ["slots", "backup", "postgresql", "parameters", "pg_hba"];
+
 pub(crate) const QUOTE_IT: &str =
     "write the value in quotes; Howdah reads no variable or file in its place";
 
@@ -154,7 +158,7 @@ impl Source<'_> {
             if !key.is_any_of(&["slots"]) {
                 self.omit_bare_settings(node);
             }
-            key.is_any_of(&crate::desired::WITH_SEVERAL_VALUES) || !self.is_bare(&node.0)
+            key.is_any_of(&WITH_SEVERAL_VALUES) || !self.is_bare(&node.0)
         });
     }
 
