@@ -15,7 +15,6 @@ pub mod diagnosis;
 pub mod error;
 #[doc(hidden)]
 pub mod fuzzing;
-mod library;
 pub mod local;
 pub mod log_copy;
 pub mod probes;

@@ -13,6 +13,7 @@
 pub mod first_contents;
 mod first_start;
 mod inspect;
+pub(crate) mod library;
 pub(crate) mod start;
 mod unlogged;
 

@@ -85,7 +85,7 @@ impl LocalPostgres {
             StartAs::Standby { .. } => self.keep_unlogged_or_warn().await,
             _ => self.discard_unlogged().await,
         }
-        let library = crate::library::before_start(self).await;
+        let library = super::library::before_start(self).await;
         self.configuration.keep_adopted_values().await?;
         self.configuration.judge_parameters().await?;
         // The `synchronous_standby_names` of an earlier server are irrelevant now.

@@ -189,7 +189,7 @@ async fn watch_files(postgres: &LocalPostgres) {
 
 /// The first check comes at once, because a session gets the library only when it begins.
 async fn watch_library(postgres: &LocalPostgres) {
-    let mut library = crate::library::LibraryWatch::default();
+    let mut library = crate::local::library::LibraryWatch::default();
     let mut quick_rounds = 20_u32;
     loop {
         if let Ok(postmaster) = postgres.server.postmaster().await {
