@@ -184,7 +184,7 @@ unsafe extern "C" fn on_transaction(event: c_int, _: Pointer) {
             PRE_COMMIT if (server.transaction_id)() != 0 => block(&server),
             PRE_PREPARE => block(&server),
             COMMIT | PREPARE => {
-                // The death of the postmaster ends the wait, but not the process. The worker of a subscription would go on to
+                // The death of the postmaster ends the wait, but not the process. The worker of a subscription would then
                 // confirm the commit to its publisher.
                 if server.exit_pending.read_volatile() != 0 {
                     server.interrupt_pending.write_volatile(1);

@@ -242,7 +242,7 @@ mod tests {
             )
         };
         put_back();
-        assert!(!data.join(kept[0]).exists(), "nobody has compared the position");
+        assert!(!data.join(kept[0]).exists(), "the position was not compared");
 
         assert!(make_ready(data, &manifest(data).unwrap()).unwrap());
         assert_eq!(result(data), PutBack::Nothing);

@@ -1,7 +1,7 @@
 //! What becomes of `synchronous_mode: off` and `synchronous_mode_strict: false` from a release before 0.7.0.
 //!
-//! Those releases stored a missing key as these values. A value that nobody has written gets today's default. If that
-//! cannot be told, it stays until an operator chooses.
+//! Those releases stored a missing key as these values. A value that no user has written gets today's default. If that
+//! is unknown, it stays until an operator chooses.
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub enum Unchosen {
     Subscriptions,
 }
 
-/// The settings with each inherited value either marked as written, or replaced by the default, as far as that can be told.
+/// The settings with each inherited value either marked as written, or replaced by the default, as far as that is known.
 /// `files` has one entry for each server.
 pub fn with_new_defaults(state: &ClusterState, files: &[FileMentions]) -> Settings {
     let mut settings = state.settings.clone();

@@ -50,7 +50,7 @@ impl ClusterState {
         standbys.count() >= 2
     }
 
-    /// Whether the site of this member has no other server, so that nobody expects its commits to wait.
+    /// Whether the site of this member has no other server, so that no user expects its commits to wait.
     pub fn is_only_server(&self, name: &MemberName) -> bool {
         !self.members.keys().any(|other| other != name && self.are_at_same_site(name, other))
     }

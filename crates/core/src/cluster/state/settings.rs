@@ -198,12 +198,12 @@ impl Settings {
         self.slots.values().any(PermanentSlot::is_logical)
     }
 
-    /// Whether `synchronous_mode` is `off`, although perhaps nobody has chosen that.
+    /// Whether `synchronous_mode` is `off`, although perhaps no user has chosen that.
     pub fn inherits_off(&self) -> bool {
         self.synchronous_mode == Mode::Off && !self.is_off_written
     }
 
-    /// Whether `synchronous_mode_strict` is `false`, although perhaps nobody has chosen that.
+    /// Whether `synchronous_mode_strict` is `false`, although perhaps no user has chosen that.
     pub fn inherits_not_strict(&self) -> bool {
         !self.synchronous_mode_strict && self.not_strict == NotStrict::Inherited
     }
