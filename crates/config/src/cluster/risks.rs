@@ -46,17 +46,6 @@ impl Change {
             "wal_level" if old.is_some_and(|level| level.eq_ignore_ascii_case("logical")) => {
                 "logical replication stops"
             }
-            "max_slot_wal_keep_size" | "wal_keep_size" | "max_replication_slots"
-                if new.is_none() =>
-            {
-                "the consumer of a slot may lose its position"
-            }
-            "max_prepared_transactions" if new.is_none() => {
-                "PostgreSQL does not start while a prepared transaction exists"
-            }
-            "track_commit_timestamp" if new.is_none() && !is_off(old) => {
-                "the times of all commits are removed"
-            }
             "asynchronous_subscriptions"
                 if new.map(|names| names.lines().count())
                     > old.map(|names| names.lines().count()) =>
@@ -77,11 +66,25 @@ impl Change {
             }
             "backup.retention_policy" if old.is_some() => "backups may be removed earlier",
             "pg_hba" if trusts(new) > trusts(old) => "clients can log in without a password",
-            "pg_hba" if new.is_none() => "the default lines decide who can log in",
+            name if new.is_none() && !is_off(old) => risk_of_removal(name)?,
             _ => return None,
         };
         Some(format!("{key}: {what}"))
     }
+}
+
+fn risk_of_removal(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "max_slot_wal_keep_size" | "wal_keep_size" | "max_replication_slots" => {
+            "the consumer of a slot may lose its position"
+        }
+        "max_prepared_transactions" => {
+            "PostgreSQL does not start while a prepared transaction exists"
+        }
+        "track_commit_timestamp" => "the times of all commits are removed",
+        "pg_hba" => "the default lines decide who can log in",
+        _ => return None,
+    })
 }
 
 #[cfg(test)]
