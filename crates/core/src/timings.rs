@@ -68,6 +68,11 @@ pub fn grace_beat_interval(ttl: Duration, is_overdue: bool) -> Duration {
     if is_overdue { ttl / 20 } else { ttl / 5 }
 }
 
+/// An answer to a beat that takes this much longer than the quickest one has waited in the queue of a full link.
+pub fn queueing_delay(ttl: Duration) -> Duration {
+    ttl / 25
+}
+
 /// The time that the guard needs to kill PostgreSQL, and the inaccuracy of timers.
 fn kill_and_jitter(profile: Profile) -> Duration {
     Duration::from_millis(match profile {

@@ -178,10 +178,19 @@ fn a_standby_whose_log_is_late_is_awaited() {
     }
 }
 
-/// A rewound member is promoted before it has streamed, or has the most WAL; a leader cannot read its data for a moment.
+/// The leader's commits hang once more after the other faults, while both standbys wait for their rewinds.
+#[test]
+fn standbys_are_rewound_when_the_last_hang_has_ended() {
+    let sim = Sim::with(8315, in_mode(Mode::Off, false)).with_support();
+    sim.with_workload_faults().with_gray_faults().run().unwrap_or_else(|trace| panic!("{trace}"));
+}
+
+/// A rewound member is promoted before it has streamed, has the most WAL, or starts while a new timeline leaves it behind.
+/// A leader cannot read its data for a moment.
 #[test]
 fn members_whose_data_is_not_ready_cost_no_commit() {
-    for (seed, mode) in [(6474, Mode::Off), (14693, Mode::Off), (17703, Mode::Quorum)] {
+    let asynchronous = [6474, 14693, 18356, 18669].map(|seed| (seed, Mode::Off));
+    for (seed, mode) in asynchronous.into_iter().chain([(17703, Mode::Quorum)]) {
         let sim = Sim::with(seed, in_mode(mode, mode == Mode::Quorum)).with_support();
         sim.with_workload_faults()
             .with_gray_faults()

@@ -1,5 +1,5 @@
 //! Blocks SIGINT, by which PostgreSQL cancels a statement, from just before a commit until its end. It also keeps background
-//! workers, which `pg_hba.conf` does not affect, out of closed databases.
+//! workers, which `pg_hba.conf` does not affect, out of closed databases, and reports `search_path` to poolers.
 //!
 //! Each process of PostgreSQL has one thread. An error of PostgreSQL jumps over these functions, so they own nothing that must
 //! be dropped.
@@ -168,7 +168,46 @@ unsafe fn install() -> bool {
         }
         (server.register_callback)(on_transaction, null_mut());
         SERVER = Some(server);
+        report_search_path();
         true
+    }
+}
+
+/// The beginning of `config_generic` in PostgreSQL 14 to 17.
+#[repr(C)]
+struct Parameter {
+    name: *const c_char,
+    context_and_group: [c_int; 2],
+    descriptions: [Pointer; 2],
+    flags: c_int,
+}
+
+/// Lets the server tell its clients the `search_path`, as version 18 does. PgBouncer 1.26 sets the path that a client has asked
+/// for at its login only once in a session. Without the report, it does not notice that its own reset has removed that path.
+unsafe fn report_search_path() -> Option<()> {
+    // SAFETY: these are the declarations of PostgreSQL 14 to 17; later versions return early. Before version 16,
+    // `get_guc_variables` has no argument, and ignores it.
+    unsafe {
+        let flags_of: unsafe extern "C" fn(*const c_char, bool) -> c_int =
+            symbol(c"GetConfigOptionFlags")?;
+        // This parameter has only the flag for the report, whose value differs between the versions.
+        let report = flags_of(c"TimeZone".as_ptr(), true);
+        let flags = flags_of(c"search_path".as_ptr(), true);
+        if report.count_ones() != 1 || flags & report != 0 {
+            return None;
+        }
+        let list: unsafe extern "C" fn(*mut c_int) -> *const *mut Parameter =
+            symbol(c"get_guc_variables")?;
+        let count_of: Option<unsafe extern "C" fn() -> c_int> = symbol(c"GetNumConfigOptions");
+        let mut count = count_of.map_or(0, |count_of| count_of());
+        let all = list(&raw mut count);
+        for index in 0..count {
+            let parameter = all.offset(index as isize).read();
+            if CStr::from_ptr((*parameter).name) == c"search_path" && (*parameter).flags == flags {
+                (*parameter).flags |= report;
+            }
+        }
+        Some(())
     }
 }
 

@@ -20,7 +20,7 @@ use crate::ids::{
     BootInstant, Epoch, HistoryEntry, Incarnation, Lsn, MemberName, NodeId, Position, Timeline,
 };
 use crate::member::cascade::WalSource;
-use crate::member::view::{DataView, Replay};
+use crate::member::view::{DataView, Replay, Unloaded};
 use crate::text::Diagnostic;
 
 /// Identifies a task of a member. A task makes one request at a time.
@@ -194,8 +194,7 @@ pub struct ServerStatus {
     pub lacks_room: bool,
     /// The files of a tablespace have disappeared since the server was started.
     pub lacks_tablespace: bool,
-    /// See `RunningPg::has_unloaded_slot`.
-    pub has_unloaded_slot: bool,
+    pub unloaded: Option<Unloaded>,
     /// See `Ballot::lacks_slot`.
     pub lacks_slot: bool,
     /// The parsed `synchronous_standby_names`; `None` if Howdah did not write the setting.

@@ -167,8 +167,9 @@ pub enum Reason {
     AwaitsStandbyStream(MemberName),
     /// The member has the tag `nostream`.
     RestoresFromArchive,
-    /// See `RunningPg::has_unloaded_slot`.
+    /// See `Unloaded`.
     RestartsToLoadSlot,
+    RestartsToLoadLibrary,
     /// The member waits for other members, or for the log, during a major upgrade.
     AwaitsUpgrade,
     /// Proposes that the cluster continue with this major version.

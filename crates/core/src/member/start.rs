@@ -17,10 +17,12 @@ impl Member {
         id: TaskId,
         missing: Option<Lsn>,
     ) -> Result<(), Diagnostic> {
+        // A new timeline may have been recorded since the start began (rule S10).
         let leader = self.state.followable().filter(|record| {
             record.holder != self.config.me
                 && record.epoch >= self.identity().promise
                 && !self.config.is_stopped_side
+                && !self.has_diverged()
         });
         let of_standby_cluster = if missing.is_some() || self.has_failed_to_start() {
             crate::member::decide::upstream_in_standby_cluster(&self.view(&self.state))

@@ -288,10 +288,18 @@ pub struct RunningPg {
     pub stalled: bool,
     /// `ClusterData::disk_end` is the end of a record. Otherwise, it can be inside one that has arrived only in part.
     pub is_end_exact: bool,
-    /// A copy of a logical slot is on disk. PostgreSQL reads it only when it starts.
-    pub has_unloaded_slot: bool,
+    pub unloaded: Option<Unloaded>,
     /// On a primary: the synchronous standbys.
     pub sync: SyncView,
+}
+
+/// What a standby needs before a promotion, and PostgreSQL loads only when it starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unloaded {
+    /// The copy of a logical slot, which is on disk.
+    Slot,
+    /// Howdah's library, while the members' collations differ. It keeps subscriptions out of a closed database.
+    Library,
 }
 
 /// Whether the replay of a standby can continue.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::rules::election::support::GraceReport;
 use howdah_core::member::grace::GraceTerms;
-use howdah_core::{BootInstant, Epoch, NodeId, grace_beat_interval};
+use howdah_core::{BootInstant, Epoch, NodeId, grace_beat_interval, queueing_delay};
 use howdah_os::clock::Reading;
 
 use crate::lease::Lease;
@@ -41,10 +41,12 @@ pub struct Grace {
     claim: Claim,
     /// When each guard has last answered.
     heard: BTreeMap<NodeId, BootInstant>,
+    /// The shortest round trip to each guard.
+    quickest: BTreeMap<NodeId, Duration>,
     last_beat: BootInstant,
     /// When the agent last showed that it wants to renew, or was kept from showing it.
     agent_at: Option<BootInstant>,
-    /// When a machine was last overloaded.
+    /// When a machine or a link was last overloaded.
     overload_at: Option<BootInstant>,
     promise: Promise,
 }
@@ -138,7 +140,12 @@ impl Grace {
         now: BootInstant,
     ) {
         self.heard.insert(by, now);
-        if is_overloaded {
+        let round_trip = now.since(beat.sent);
+        let quickest = self.quickest.entry(by).or_insert(round_trip);
+        *quickest = round_trip.min(*quickest);
+        let has_queued =
+            self.interval.is_some_and(|ttl| round_trip >= *quickest + queueing_delay(ttl));
+        if is_overloaded || has_queued {
             self.overload_at = Some(now);
         }
         self.claim.answered(by, beat, now);
@@ -177,6 +184,7 @@ mod tests {
         other: Overload,
         agent_runs: bool,
         answers_until_ms: u64,
+        round_trip_ms: impl Fn(u64) -> u64,
     ) -> u64 {
         let at = |ms: u64| Reading { boot: BootInstant(ms * 1_000_000), suspended: Duration::ZERO };
         let timings = Settings::default().timings();
@@ -193,6 +201,7 @@ mod tests {
         standby.configure(Some(timings.ttl));
         let armed = Armed { epoch, renewals: 2, deadline: at(1000).boot + timings.holder };
         lease.arm(armed, false, at(1000)).unwrap();
+        let mut answers = BTreeMap::new();
         for ms in (1000..).step_by(10) {
             let now = at(ms);
             if lease.expire(now).is_some() {
@@ -204,6 +213,9 @@ mod tests {
             }
             let beat = leader.tick(&lease, || own, now.boot).filter(|_| ms < answers_until_ms);
             if let Some(beat) = beat.filter(|beat| standby.receive_beat(beat, now.boot)) {
+                answers.insert(ms + round_trip_ms(ms), beat);
+            }
+            if let Some(beat) = answers.remove(&ms) {
                 leader.receive_answer(id, beat, other.exists(), now.boot);
             }
             leader.postpone(&mut lease, now);
@@ -222,7 +234,18 @@ mod tests {
             ("UDP is blocked", BUSY, NONE, true, 0, 5),
             ("the answers end", BUSY, NONE, true, 20_000, 23),
         ] {
-            assert_eq!(end_of_lease(own, other, agent_runs, answers_until_ms), expected, "{what}");
+            assert_eq!(
+                end_of_lease(own, other, agent_runs, answers_until_ms, |_| 0),
+                expected,
+                "{what}"
+            );
         }
+    }
+
+    #[test]
+    fn a_full_link_is_overload_and_a_long_one_is_not() {
+        let fills = |ms| if ms < 2000 { 0 } else { 400 };
+        assert_eq!(end_of_lease(NONE, NONE, true, u64::MAX, fills), 59);
+        assert_eq!(end_of_lease(NONE, NONE, true, u64::MAX, |_| 400), 5);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::command::{Failover, RequestSwitchover, SetFence, SetPause};
 use howdah_core::member::health::Symptom;
-use howdah_core::member::view::Replay;
+use howdah_core::member::view::{Replay, Unloaded};
 use howdah_core::text::Diagnostic;
 use howdah_core::{Command, MemberName, Position, Tags, Timeline, WallTime};
 
@@ -201,7 +201,8 @@ fn command(
         "replay" => sim.set_replay(&member, replay(args)?),
         "data" => sim.set_contents(&member, &contents(args)?),
         "fill-volume" | "free-volume" => sim.set_room(&member, name == "free-volume"),
-        "copy-slot" => sim.copy_slot(&member),
+        "copy-slot" => sim.set_unloaded(&member, Unloaded::Slot),
+        "add-library" => sim.set_unloaded(&member, Unloaded::Library),
         "tag" => {
             let tags = tags(args);
             sim.tag(&member, |old| *old = tags);

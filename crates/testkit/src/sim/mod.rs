@@ -223,6 +223,8 @@ impl Sim {
         }
         self.complete_rollout();
         self.faults_active = false;
+        // A cause that has begun among the faults still strikes.
+        self.outlast_cause(self.names.len())?;
         self.await_writes()?;
         if self.report.exception.is_none() && (self.disturb_last_leader() || self.lose_leader()) {
             self.await_writes()?;

@@ -8,7 +8,7 @@ use howdah_core::cluster::command::{FoundGroup, RetireNode, UpsertMember};
 use howdah_core::cluster::sync::CommitQuorum;
 use howdah_core::member::Identity;
 use howdah_core::member::host::HostRequest;
-use howdah_core::member::view::Replay;
+use howdah_core::member::view::{Replay, Unloaded};
 use howdah_core::{
     ClusterId, Command, DataId, Decision, Epoch, FEATURE_LEVEL, HistoryEntry, MemberName,
     MemberRecord, NodeId, Position, Settings, Timeline, WallTime,
@@ -210,10 +210,10 @@ impl Sim {
         }
     }
 
-    /// The agent has copied a logical slot, which the next server loads.
-    pub(crate) fn copy_slot(&mut self, name: &MemberName) {
+    /// The agent has provided something that only the next server loads.
+    pub(crate) fn set_unloaded(&mut self, name: &MemberName, what: Unloaded) {
         if let Some(server) = self.server(name) {
-            server.has_unloaded_slot = true;
+            server.unloaded = Some(what);
         }
     }
 

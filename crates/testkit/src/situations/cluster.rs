@@ -199,7 +199,7 @@ impl Situation {
     }
 
     /// Makes all standbys synchronous.
-    fn synchronize(&mut self) {
+    pub fn synchronize(&mut self) {
         let Term { leader, epoch } = self.term();
         let standby = |name: &str| Standby { member: name.into(), data_id: DataId(1) };
         let voters =

@@ -141,6 +141,11 @@ impl ClusterState {
         }
     }
 
+    /// Whether a member's collations are not those with which the indexes were built.
+    pub fn collations_differ(&self) -> bool {
+        self.members.values().any(|member| member.tags.has_fault(Unfit::OtherCollation))
+    }
+
     /// Whether the last leader has this fault.
     pub fn leader_has(&self, kind: Unfit) -> bool {
         self.upstream_tags().is_some_and(|tags| tags.has_fault(kind))

@@ -206,7 +206,8 @@ fn has_left(view: &View<'_>, name: &MemberName) -> bool {
 
 /// The members that have reported recently and may have data are awaited for one window, except the former leader.
 /// Unless the ballots are conclusive, an agent that has started recently waits for all members, for up to `ttl`, because
-/// it may not have received their status yet.
+/// it may not have received their status yet. Each member whose data was unusable then gets one window, too, because it
+/// inspects its data again.
 fn await_briefly(view: &View<'_>, open: &Election) -> Option<Decision> {
     let is_new = view.now.since(view.agent.started) < view.timings.new_agent;
     let waits_for_all = is_new && !is_conclusive(view, open);
@@ -216,8 +217,14 @@ fn await_briefly(view: &View<'_>, open: &Election) -> Option<Decision> {
         Some(peer) => matches!(peer.data, Some(PeerData::Cluster(_)) | None),
         None => waits_for_all,
     };
+    let is_expected =
+        |name: &MemberName| (waits_for_all || open.former.as_ref() != Some(name)) && may_vote(name);
+    let may_recover = |name: &MemberName| {
+        let peer = view.recent_peer(name).filter(|peer| !peer.stopping);
+        peer.is_some_and(|peer| peer.data == Some(PeerData::Unusable)) && !is_conclusive(view, open)
+    };
     let awaited: Vec<&MemberName> = without_ballot(view, open)
-        .filter(|name| (waits_for_all || open.former.as_ref() != Some(name)) && may_vote(name))
+        .filter(|name| is_expected(name) || may_recover(name))
         // The distance of another site must not delay a failover.
         .filter(|name| view.state.site_may_lead(name))
         .collect();

@@ -18,7 +18,7 @@ use crate::ids::{Lsn, MemberName, Position};
 use crate::member::action::{Action, Decision};
 use crate::member::cascade::WalSource;
 use crate::member::reason::Reason;
-use crate::member::view::{ClusterData, DataView, PgView, Replay, RunningPg, View};
+use crate::member::view::{ClusterData, DataView, PgView, Replay, RunningPg, Unloaded, View};
 
 /// After this number of copies that have not helped, each further one waits for `COPY_PAUSE`.
 const USELESS_COPIES_MAX: usize = 3;
@@ -279,9 +279,16 @@ fn following(
         let admit = Action::AdmitClients { epoch: record.epoch };
         return view.unless_failed(Job::AdmitClients, Decision::act(admit, reason));
     }
-    // A copy of a logical slot is on disk, and PostgreSQL reads it only when it starts.
-    if pg.streaming && pg.has_unloaded_slot && !view.state.paused() && restarts::is_my_turn(view) {
-        return Decision::act(Action::Stop, Reason::RestartsToLoadSlot);
+    if let Some(unloaded) = pg.unloaded
+        && pg.streaming
+        && !view.state.paused()
+        && restarts::is_my_turn(view)
+    {
+        let reason = match unloaded {
+            Unloaded::Slot => Reason::RestartsToLoadSlot,
+            Unloaded::Library => Reason::RestartsToLoadLibrary,
+        };
+        return Decision::act(Action::Stop, reason);
     }
     if is_settled || pg.replay == Replay::FromArchive {
         return Decision::wait(reason);

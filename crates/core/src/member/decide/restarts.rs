@@ -1,4 +1,4 @@
-//! Restarts that standbys need to raise a limit or to load a slot. All need them at the same moment, so they take turns.
+//! Restarts that standbys need to raise a limit or to load a slot or a library. All need them at the same moment, so they take turns.
 
 use std::time::Duration;
 

@@ -500,7 +500,7 @@ impl Postgres {
             has_stuck_query: server.has_stuck_query,
             stalled: status.stalled,
             is_end_exact: server.incomplete_to.is_some(),
-            has_unloaded_slot: status.has_unloaded_slot,
+            unloaded: status.unloaded,
             sync: SyncView {
                 commits: status.commit_quorum.clone(),
                 proven_at: server.proven_quorum.as_ref().map(|(_, since)| *since),

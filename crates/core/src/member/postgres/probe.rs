@@ -131,7 +131,7 @@ impl Postgres {
         let waits = missing_standbys(&status).is_some();
         server.waits_since = waits.then(|| server.waits_since.unwrap_or(now));
         let needs_restart =
-            status.replay == Replay::NeedsRestart || status.has_unloaded_slot && status.streaming;
+            status.replay == Replay::NeedsRestart || status.unloaded.is_some() && status.streaming;
         server.has_stuck_query &= status.replay == Replay::Blocked;
         server.restart_due = needs_restart.then(|| server.restart_due.unwrap_or(now));
         // If the setting has changed, even manually, the earlier proof is no longer valid.

@@ -10,7 +10,7 @@ use howdah_core::member::host::{
     ProbeResult, ServerStatus, TaskId, Upstream,
 };
 use howdah_core::member::reason::Reason;
-use howdah_core::member::view::{ClusterData, DataView, Replay};
+use howdah_core::member::view::{ClusterData, DataView, Replay, Unloaded};
 use howdah_core::member::{Config, Identity, Member};
 use howdah_core::text::Diagnostic;
 use howdah_core::{BootInstant, Epoch, Incarnation, Lsn, MemberName, Position, Timeline};
@@ -87,7 +87,7 @@ pub(crate) struct Server {
     /// Commits are known to check for synchronous standbys, because a checkpoint has run with the setting.
     pub checks_standbys: bool,
     pub stalled: bool,
-    pub has_unloaded_slot: bool,
+    pub unloaded: Option<Unloaded>,
     /// The server received more WAL from its old upstream after the member had decided to follow the new one. If this
     /// WAL extends beyond the fork point, PostgreSQL refuses to stream, and the member detects this later.
     pub received_past_fork: bool,
@@ -464,8 +464,8 @@ impl Machine {
             lacks_room: server.lacks_room,
             is_busy_replaying: false,
             lacks_tablespace: false,
-            has_unloaded_slot: server.has_unloaded_slot,
-            lacks_slot: server.has_unloaded_slot,
+            unloaded: server.unloaded,
+            lacks_slot: server.unloaded == Some(Unloaded::Slot),
             streaming: server.streaming,
             has_upstream: server.files.upstream.is_some(),
             standbys: standbys.collect(),

@@ -88,7 +88,8 @@ impl Sim {
     /// Only the record is simulated, and the requests that it refuses.
     fn begin_migration(&mut self) {
         let database = format!("moved_{}", self.state.migrations.len());
-        let change = MigrationChange::Begin { id: 1, excluded_extensions: Default::default() };
+        let (excluded_extensions, excluded_objects) = Default::default();
+        let change = MigrationChange::Begin { id: 1, excluded_extensions, excluded_objects };
         let (epoch, at) = (self.state.epoch(), WallTime(0));
         self.commit(AdvanceMigration { database, epoch, seen: 0, change, at }.into());
     }

@@ -84,7 +84,7 @@ impl Sim {
         let count = settings.synchronous_node_count;
         let keys =
             format!("ttl {ttl_ms}, {synchronous_mode} {count}, strict {synchronous_mode_strict}");
-        ChangeSettings { seen, settings, keys, by, at: WallTime(0) }
+        ChangeSettings { seen, settings, keys, by, at: WallTime(0), is_of_data: false }
     }
 }
 

@@ -207,7 +207,8 @@ mod tests {
             [(standby.clone(), Settings::default()), (ClusterState::default(), standby.settings)]
         {
             let (keys, by) = Default::default();
-            let change = ChangeSettings { seen: 1, settings, keys, by, at: WallTime(0) };
+            let change =
+                ChangeSettings { seen: 1, settings, keys, by, at: WallTime(0), is_of_data: false };
             assert_ne!(state.apply(2, change.into()), Outcome::Applied);
         }
     }
