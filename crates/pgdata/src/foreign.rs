@@ -180,12 +180,13 @@ impl Conninfo {
             .join(" ")
     }
 
-    /// The session has the server's settings, and no time limit.
-    pub async fn connect(&self, application: &str) -> Result<Session, SessionError> {
+    /// The session has the server's settings, except for `options`, and no time limit.
+    pub async fn connect(&self, application: &str, options: &str) -> Result<Session, SessionError> {
         let mut config = Config::new();
         config
             .host(self.get("host"))
             .port(self.port().unwrap_or_default())
+            .options(options)
             .application_name(application);
         config.user(self.get("user")).password(self.get("password")).dbname(self.get("dbname"));
         config

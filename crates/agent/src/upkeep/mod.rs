@@ -1,5 +1,6 @@
 //! The tasks that keep one thing up to date beside the control loop. No decision waits for them.
 
+pub mod adopted_hba;
 pub mod certificates;
 pub mod distance;
 pub mod last_commit;

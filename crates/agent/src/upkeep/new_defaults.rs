@@ -68,5 +68,12 @@ fn change_to(state: &ClusterState, settings: Settings) -> ChangeSettings {
         keys.insert(cluster::SUBSCRIPTIONS.to_owned());
     }
     let (seen, by) = (state.settings_history.version(), "the upgrade to 0.7.0".to_owned());
-    ChangeSettings { seen, settings, keys: Vec::from_iter(keys).join(", "), by, at: WallTime(0) }
+    ChangeSettings {
+        seen,
+        settings,
+        keys: Vec::from_iter(keys).join(", "),
+        by,
+        at: WallTime(0),
+        is_of_data: false,
+    }
 }

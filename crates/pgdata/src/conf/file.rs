@@ -195,7 +195,7 @@ fn visit_lines(
 }
 
 /// The files that `include_dir` reads.
-fn files_to_include(dir: &Path) -> Result<Vec<PathBuf>, FileError> {
+pub(super) fn files_to_include(dir: &Path) -> Result<Vec<PathBuf>, FileError> {
     let mut paths = entries(dir)?;
     paths.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -15,7 +15,7 @@ pub const HBA_FILE: &str = "howdah_hba.conf";
 pub const IDENT_FILE: &str = "howdah_ident.conf";
 
 /// Used if the user configures no lines: local connections, and TCP with a password from localhost.
-const DEFAULT_LINES: [&str; 3] = [
+pub const DEFAULT_LINES: [&str; 3] = [
     "local all all peer",
     "host all all 127.0.0.1/32 scram-sha-256",
     "host all all ::1/128 scram-sha-256",
@@ -160,6 +160,25 @@ pub fn render_hba(mode: HbaMode, settings: &PgSettings) -> Result<String, Settin
         HbaMode::Open => "",
     };
     Ok(text)
+}
+
+/// The lines of a file from [`render_hba`] that follow those for the agent and the members.
+pub(super) fn lines_of_user(text: &str) -> Vec<String> {
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    let (of_agent, mut rest): (Vec<&str>, Vec<&str>) =
+        lines.partition(|line| line.ends_with(" peer map=howdah"));
+    let word = |line: &str, index| line.split(' ').nth(index).map(str::to_owned);
+    // The agent's last line names the replication role. The first line for another role names the rewind role.
+    let replication = of_agent.last().and_then(|line| word(line, 2));
+    let rewind = match rest.first() {
+        Some(first) if word(first, 2) == replication => {
+            rest.iter().map(|line| word(line, 2)).find(|role| *role != replication).flatten()
+        }
+        _ => None,
+    };
+    let is_of_members = |line: &&&str| [&replication, &rewind].contains(&&word(line, 2));
+    rest.drain(..rest.iter().take_while(is_of_members).count());
+    rest.into_iter().map(str::to_owned).collect()
 }
 
 /// Renders the ident file. Its map `howdah` lets the operating system user log in as the agent's roles. For a start, it has

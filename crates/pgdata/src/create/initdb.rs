@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::clone::{CloneError, Destination};
+use crate::conf::settings::quote;
 use crate::data::datadir::{self, DataDir};
 use crate::data::swap::{self, SwapError};
 use crate::files::{self, FileError};
@@ -130,10 +131,23 @@ pub async fn stage(
         (false, true) => tool = tool.arg("--no-data-checksums"),
         (false, false) => {}
     }
+    // initdb has the option `set` only since version 16.
+    let mut parameters = String::new();
     for option in &options.extra {
-        tool = tool.arg(format!("--{option}"));
+        match option.strip_prefix("set=").and_then(|setting| setting.split_once('=')) {
+            Some((name, value)) => {
+                let invalid = |_| InitdbError::Option { option: option.clone() };
+                parameters.extend([name, " = ", &quote(name, value).map_err(invalid)?, "\n"]);
+            }
+            None => tool = tool.arg(format!("--{option}")),
+        }
     }
     tool.run(|line| tracing::debug!(line, "initdb")).await?;
+    if !parameters.is_empty() {
+        let file = to.new_data().join("postgresql.conf");
+        let text = [files::read_if_there(&file)?.unwrap_or_default(), parameters.into()].concat();
+        files::write_atomic(&file, &text, 0o600)?;
+    }
     Ok(to)
 }
 

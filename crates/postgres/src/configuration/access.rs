@@ -107,9 +107,7 @@ impl Configuration {
             session_libraries: self.session_libraries.lock().clone(),
             has_room_for_slots: self.has_room_for_slots(),
             keeps_unlogged: howdah_pgdata::data::unlogged::is_kept(&config.postgresql.data_dir),
-            closed_databases: crate::data_directory::closed::read(&config.postgresql.data_dir)
-                .into_iter()
-                .collect(),
+            closed_databases: Vec::new(),
             is_awaited: false,
             standby_silence_s: self.context.timings().standby_silence.as_secs(),
             spare_database: self.sessions.spare_database(),
@@ -117,7 +115,7 @@ impl Configuration {
         }
     }
 
-    pub(crate) fn configured_hba(&self) -> Vec<String> {
+    pub fn configured_hba(&self) -> Vec<String> {
         hba_lines(&self.context.state(), &self.own_hba())
     }
 

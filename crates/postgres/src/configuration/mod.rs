@@ -4,6 +4,7 @@
 //! with the last choice, so that they cannot undo a step on which safety depends.
 
 pub mod access;
+mod adopted;
 pub mod catch_up;
 pub mod client_ca;
 pub mod derived;
@@ -14,7 +15,7 @@ mod source_stream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use howdah_core::Problem;
 use howdah_core::cluster::sync::CommitQuorum;
@@ -27,6 +28,7 @@ use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::session::{Session, SessionError};
 use howdah_pgdata::slots::slot_name;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::error::RequestError;
@@ -54,6 +56,8 @@ pub struct Configuration {
     pub(super) has_logical_wal: AtomicBool,
     /// See `PgSettings::session_libraries`.
     session_libraries: Mutex<Option<String>>,
+    /// This agent has tried to start the server with Howdah's library.
+    pub(crate) has_offered_library: AtomicBool,
     pub(super) addresses: Mutex<MemberAddresses>,
     /// See [`Self::keep_certificates`].
     pub(super) kept_certificates: Mutex<Option<howdah_pki::Paths>>,
@@ -62,7 +66,7 @@ pub struct Configuration {
     pub(super) catch_up: Mutex<catch_up::CatchUp>,
     /// Parameters that require a restart, as `old->new`.
     pending_restart: Mutex<BTreeMap<String, String>>,
-    write_count: AtomicU64,
+    write_count: watch::Sender<u64>,
 }
 
 impl Configuration {
@@ -82,23 +86,34 @@ impl Configuration {
             last_derived: Mutex::default(),
             has_logical_wal: AtomicBool::new(false),
             session_libraries: Mutex::default(),
+            has_offered_library: AtomicBool::new(false),
             addresses: Mutex::default(),
             kept_certificates: Mutex::default(),
             refused: Mutex::default(),
             fallback: Mutex::default(),
             catch_up: Mutex::default(),
             pending_restart: Mutex::default(),
-            write_count: AtomicU64::new(0),
+            write_count: watch::Sender::new(0),
         }
     }
 
     /// How often this agent has changed the files.
     pub(crate) fn write_count(&self) -> u64 {
-        self.write_count.load(Ordering::Relaxed)
+        *self.write_count.borrow()
+    }
+
+    /// Changes with the files.
+    pub fn writes(&self) -> watch::Receiver<u64> {
+        self.write_count.subscribe()
     }
 
     pub(crate) fn set_session_libraries(&self, libraries: Option<String>) {
         *self.session_libraries.lock() = libraries;
+    }
+
+    /// Whether only the sessions of the server have Howdah's library, and a restart may give it to the background workers.
+    pub(crate) fn workers_await_library(&self) -> bool {
+        self.session_libraries.lock().is_some() && !self.has_offered_library.load(Ordering::Relaxed)
     }
 
     pub(super) fn set_sync_names_known(&self, are_known: bool) {
@@ -167,14 +182,11 @@ impl Configuration {
         settings.awaited_slots.clone_from(&derived.awaited_slots);
         settings.is_awaited = derived.is_awaited;
         let config = self.context.current_config();
-        // Lines in `bootstrap.dcs` take precedence over the data's own. If the cluster has other lines than this
-        // member's `bootstrap`, they can be from there.
-        if self.context.bootstrap_hba() == Some(&self.context.state().settings.pg_hba) {
-            adopted_hba::mark_if_new(&config.postgresql.data_dir)?;
-        }
-        if self.may_use_adopted_hba() {
-            settings.hba = adopted_hba::lines(&config.postgresql.data_dir, "pg_hba.conf")?
-                .unwrap_or(settings.hba);
+        let closed = crate::data_directory::closed::read(&config.postgresql.data_dir)?;
+        settings.closed_databases.extend(closed);
+        self.adopt_access_rules()?;
+        if let Some(lines) = self.adopted_hba()? {
+            settings.hba = lines;
         }
         if config.postgresql.pg_ident.is_empty() {
             settings.ident = adopted_hba::lines(&config.postgresql.data_dir, "pg_ident.conf")?
@@ -206,7 +218,9 @@ impl Configuration {
         }
         self.admit_client_ca(&mut settings)?;
         let prepared = prepare::prepare(&settings, &role_settings, mode)?;
-        self.write_count.fetch_add(prepared.changed.into(), Ordering::Relaxed);
+        if prepared.changed {
+            self.write_count.send_modify(|count| *count += 1);
+        }
         for warning in prepared.warnings {
             tracing::warn!("{warning}");
         }

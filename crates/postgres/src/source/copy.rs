@@ -6,9 +6,8 @@ use howdah_core::cluster::standby_cluster::{SourceHost, StandbyCluster};
 use howdah_core::member::host::Answer;
 use howdah_core::member::source::{HostState, SourceServer, upstream_among};
 use howdah_core::{Epoch, MemberName};
-use howdah_pgdata::conf::hba::{HBA_FILE, IDENT_FILE};
+use howdah_pgdata::conf::of_source;
 use howdah_pgdata::create::clone::{Destination, Source};
-use howdah_pgdata::files::{self, FileError, IoContext as _};
 use howdah_pgdata::slots::{self, slot_name};
 
 use super::hosts;
@@ -47,7 +46,7 @@ pub async fn copy(postgres: &LocalPostgres, from: &MemberName) -> Result<Answer,
         .chain(of_source)
         .collect();
     let system = upstream.as_ref().ok().map(|(_, found)| found.system_identifier);
-    if restore::with_methods(postgres, &methods, (server, system), set_configuration_aside).await? {
+    if restore::with_methods(postgres, &methods, (server, system), of_source::adopt).await? {
         return Ok(Answer::Restored);
     }
     let (server, _) = upstream?;
@@ -66,7 +65,7 @@ pub async fn copy(postgres: &LocalPostgres, from: &MemberName) -> Result<Answer,
     );
     let answer = transfer(postgres, (&server, slot, Epoch(0)), &to, system).await?;
     if leads && !matches!(answer, Answer::CopyBroke(_)) {
-        set_configuration_aside(&to.new_data())?;
+        adopt_configuration(postgres, &to.new_data()).await?;
     }
     Ok(answer)
 }
@@ -116,20 +115,11 @@ fn why_no_upstream(states: &[(SourceHost, HostState)]) -> String {
     states.iter().map(describe).collect::<Vec<_>>().join(", and ")
 }
 
-/// The source's configuration names paths, files and libraries of its own machines. The limits that a standby needs are taken
-/// from the control file at the first start.
-pub fn set_configuration_aside(data_dir: &Path) -> Result<(), FileError> {
-    for name in ["postgresql.conf", "postgresql.auto.conf"] {
-        let file = data_dir.join(name);
-        let aside = data_dir.join(format!("{name}.source"));
-        if file.symlink_metadata().is_ok() {
-            std::fs::rename(&file, aside).context("rename", &file)?;
-        }
-    }
-    // The source can be another cluster of Howdah.
-    for name in ["howdah.conf", HBA_FILE, IDENT_FILE] {
-        files::remove_if_there(&data_dir.join(name))?;
-    }
-    let text = "# The source's configuration does not apply here. Set parameters with `howdah edit-config`.\n";
-    files::write_atomic(&data_dir.join("postgresql.conf"), text.as_bytes(), 0o600)
+/// Keeps as much of the source's configuration in this copy as PostgreSQL starts with here.
+pub async fn adopt_configuration(
+    postgres: &LocalPostgres,
+    copy: &Path,
+) -> Result<(), RequestError> {
+    of_source::adopt(copy)?;
+    crate::data_directory::after_restore::leave_out_unusable(postgres.install(), copy).await
 }

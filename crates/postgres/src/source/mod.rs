@@ -16,7 +16,7 @@ use howdah_pgdata::wal::walscan::{WalScan, segment_name};
 
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
-pub use copy::{copy, set_configuration_aside};
+pub use copy::{adopt_configuration, copy};
 
 /// Time limit for fetching one segment.
 const FETCH_LIMIT: Duration = Duration::from_secs(20);

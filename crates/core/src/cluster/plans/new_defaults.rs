@@ -138,7 +138,8 @@ mod tests {
             state.settings.synchronous_mode = Mode::Quorum;
             let settings = Settings { ttl_ms, ..Settings::default() };
             let (keys, by) = Default::default();
-            let change = ChangeSettings { seen: 1, settings, keys, by, at: WallTime(0) };
+            let change =
+                ChangeSettings { seen: 1, settings, keys, by, at: WallTime(0), is_of_data: false };
             state.apply(1, Command::from(change));
             assert_eq!(result(&state, &[Omitted]), (Mode::Off, is_inherited));
         }

@@ -40,6 +40,9 @@ pub struct SettingsHistory {
     pub versions: VecDeque<SettingsVersion>,
     /// An operator has changed the `pg_hba` lines, so they also replace those of adopted data.
     pub hba_was_changed: bool,
+    /// The first version with the lines of adopted data. The lines of the earlier ones were never in force.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adopted_hba: Option<AdoptedHba>,
     /// The epoch in which each permanent slot was defined, unless the cluster was created with it.
     pub slots_since: BTreeMap<String, Epoch>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -47,6 +50,12 @@ pub struct SettingsHistory {
     /// The logical slots of the leader that the settings do not declare.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub found_slots: BTreeMap<String, FoundSlot>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdoptedHba {
+    pub version: u64,
+    pub lines: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +151,6 @@ impl SettingsHistory {
         if self.versions.is_empty() {
             self.versions.push_back(first(old));
         }
-        self.hba_was_changed |= old.pg_hba != new.settings.pg_hba;
         let slots = &new.settings.slots;
         self.slots_since.retain(|name, _| slots.contains_key(name));
         let defined = slots.iter().filter(|(name, slot)| old.slots.get(*name) != Some(slot));
@@ -167,4 +175,7 @@ pub struct ChangeSettings {
     pub keys: String,
     pub by: String,
     pub at: WallTime,
+    /// The lines of `pg_hba` are a copy of the leader's adopted file, so such files stay in force.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_data: bool,
 }

@@ -7,7 +7,7 @@ use super::{Apply, Rejection};
 use crate::cluster::earlier::Earlier;
 use crate::cluster::rules::activity::ActivityRequest;
 use crate::cluster::rules::apply::Entry;
-use crate::cluster::settings_history::{ChangeSettings, SettingsVersion};
+use crate::cluster::settings_history::{AdoptedHba, ChangeSettings, SettingsVersion};
 use crate::cluster::sync::Mode;
 use crate::cluster::{ClusterState, EventDetail};
 use crate::ids::{MemberName, WallTime};
@@ -20,7 +20,7 @@ impl Apply for ChangeSettings {
     }
 
     fn apply(self, state: &mut ClusterState, entry: Entry) -> Result<(), Rejection> {
-        let Self { seen, settings, mut keys, mut by, at } = self;
+        let Self { seen, settings, mut keys, mut by, at, is_of_data } = self;
         let current = state.settings_history.version();
         if seen != current {
             return Err(Rejection::OtherSettings(current));
@@ -49,6 +49,11 @@ impl Apply for ChangeSettings {
             && let Some(open) = &mut state.election
         {
             open.was_synchronous |= old.synchronous_mode != Mode::Off;
+        }
+        state.settings_history.hba_was_changed |= old.pg_hba != settings.pg_hba && !is_of_data;
+        if is_of_data {
+            let first = AdoptedHba { version: number, lines: settings.pg_hba.clone() };
+            state.settings_history.adopted_hba.get_or_insert(first);
         }
         state.settings_history.add(
             &old,
@@ -80,7 +85,14 @@ mod tests {
         let (keys, by) = (String::new(), "ann".to_owned());
         state.apply(
             seen,
-            Command::from(ChangeSettings { seen, settings, keys, by, at: WallTime(0) }),
+            Command::from(ChangeSettings {
+                seen,
+                settings,
+                keys,
+                by,
+                at: WallTime(0),
+                is_of_data: false,
+            }),
         )
     }
 
