@@ -1,7 +1,6 @@
 //! The part of a member's configuration that should be the same on all members.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde_json::Value;
 
@@ -10,6 +9,7 @@ use crate::schema::error::ConfigError;
 use crate::schema::keys;
 use crate::sections::Config;
 use crate::sources::Sources;
+use crate::store_change;
 
 /// The keys and sections that describe one machine, or that only a new cluster reads.
 const OF_MACHINE: [&str; 24] = [
@@ -57,16 +57,18 @@ fn is_among(path: &str, list: &[&str]) -> bool {
     })
 }
 
-/// The common keys, as the files at `path` have them. A password is null, because an administrator may not read it.
+/// The common keys, as this member's files have them now. A password is null, because an administrator may not read it.
 ///
 /// # Errors
 /// If a file cannot be read.
-pub fn document(path: &Path) -> Result<Value, ConfigError> {
+pub fn document(config: &Config) -> Result<Value, ConfigError> {
     let mut all = Value::Null;
-    for file in Sources::read(path)?.files {
+    let sources = Sources::read(&config.file)?;
+    for file in &sources.files {
         let keys = crate::cluster::from_yaml(&file.path, &file.text)?;
         all = if keys.is_object() { merged(all, keys) } else { all };
     }
+    store_change::add_to(&mut all, &sources, &config.postgresql.data_dir)?;
     keep_common(&mut all, "");
     Ok(all)
 }

@@ -19,6 +19,7 @@ pub mod schema;
 pub mod sections;
 mod separate_proxy;
 mod sources;
+mod store_change;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -31,11 +32,12 @@ pub use explain::{Explanation, Layer};
 pub use schema::addresses::{HostList, HostPort, is_host};
 pub use schema::error::{ConfigError, Finding, FindingKind, Warning};
 pub use schema::parameters::has_parameter;
-pub use schema::secret::{Secret, is_public_parameter, shown_change};
+pub use schema::secret::{Secret, is_public_parameter, public_value, shown_change};
 pub use schema::units::{DURATION_HINT, bytes as parse_size, duration as parse_duration};
 pub use schema::value::Place;
 pub use schema::values::Values;
 pub use sections::bootstrap::BootstrapConfig;
+pub use sections::hba::client_rules::client_rules;
 pub use sections::log::{LogConfig, LogFiles};
 pub use sections::monitoring::{Webhook, WebhookFormat};
 pub use sections::pgbouncer::{PgbouncerConfig, parse_address as parse_pgbouncer_address};
@@ -48,6 +50,7 @@ pub use separate_proxy::SeparateProxyConfig;
 use sources::Replacement;
 pub use sources::image::secrets::create_secrets;
 pub use sources::{DEFAULT_PATH, SourceFile, Sources, default_path};
+pub use store_change::{StoreError, StoreTrial};
 
 impl Config {
     /// The problem if `raft.password` can be guessed, unless `insecure` is set. Such a password founds no cluster.
@@ -103,6 +106,12 @@ impl Config {
         };
         let (mut config, mut report, mut root) = read_with(None, None)?;
         // Only now is it known where the data and the server are.
+        if sources.ask_postgres
+            && sources.stored_backup.is_none()
+            && let Some(file) = sources::stored_backup::read(&config.postgresql.data_dir)?
+        {
+            return Self::read(&Sources { stored_backup: Some(file), ..sources.clone() });
+        }
         // A file that was written or converted for Howdah keeps its own cluster-wide settings.
         let is_outdated =
             report.origin.get() == schema::reader::Origin::Patroni || !config.bootstrap.has_dcs;

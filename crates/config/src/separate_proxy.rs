@@ -32,6 +32,8 @@ pub struct SeparateProxyConfig {
     /// `--pgbouncer` replaces its addresses. Those in a member's file belong to that member.
     pub pgbouncer: Option<PgbouncerConfig>,
     pub rest_listen: SocketAddr,
+    /// The configuration names that address.
+    pub needs_rest: bool,
     /// Other machines may see the web page.
     pub has_public_page: bool,
     /// Standbys in this zone are preferred.
@@ -84,6 +86,12 @@ impl SeparateProxyConfig {
             config.pgbouncer = Some(pgbouncer);
         }
         Ok((config, report.into_warnings()?))
+    }
+
+    /// Where the proxy remembers the members: beside its certificate, or in the state directory of its service.
+    pub fn state_dir(&self) -> Option<PathBuf> {
+        let beside = self.tls.as_ref().and_then(|paths| Some(paths.cert.parent()?.to_owned()));
+        beside.or_else(|| std::env::var_os("STATE_DIRECTORY").map(PathBuf::from))
     }
 
     /// Whether the configuration was written for a proxy, even if it has mistakes.
@@ -149,6 +157,7 @@ fn read(top: &Section<'_>, superuser: (String, Option<Secret>)) -> SeparateProxy
             (Ipv4Addr::LOCALHOST, rest::PORT).into(),
         )
         .0,
+        needs_rest: top.section("restapi").has("listen"),
         has_public_page: rest::anonymous(&top.section("restapi")).questions,
         zone: top.section("tags").text("zone").unwrap_or_default(),
         site: top.section("tags").text(SITE).unwrap_or(DEFAULT_SITE.to_owned()),

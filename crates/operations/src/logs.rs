@@ -1,6 +1,8 @@
 //! The ends of a member's logs, for `howdah logs` and `howdah report`. They are meant to be passed on, so secrets and the
 //! text of SQL statements are removed.
 
+mod public;
+
 use std::collections::{HashMap, VecDeque};
 use std::sync::LazyLock;
 
@@ -12,6 +14,10 @@ use parking_lot::Mutex;
 use regex::bytes::Regex;
 use tonic::Status;
 
+pub use public::public_log;
+
+/// The name of Howdah's log among those of PostgreSQL.
+pub const OWN_LOG: &str = "howdah.log";
 const KEPT_BYTES: usize = 128 << 10;
 const REMOVED: &str = "[removed]";
 /// A shorter password would also match ordinary words and numbers.
@@ -121,7 +127,7 @@ pub(crate) async fn answer(node: &NodeHandle) -> Result<LogsResponse, Status> {
     let secrets = secrets(&config, &node.state());
     let read = move || {
         let own = without_colors(&String::from_utf8_lossy(RECENT.lock().make_contiguous()));
-        let logs = of_postgres(&config).into_iter().chain([("howdah.log".to_owned(), own)]);
+        let logs = of_postgres(&config).into_iter().chain([(OWN_LOG.to_owned(), own)]);
         logs.map(|(name, text)| (name, redacted(&text, &secrets))).collect::<HashMap<_, _>>()
     };
     let logs =

@@ -39,6 +39,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::Admission;
+pub use admission::ServerRules;
 use connect::Connector;
 pub use connect::is_silent;
 pub use counters::Counts;
@@ -50,6 +51,7 @@ use parking_lot::Mutex;
 use route::{ReadExclusion, Routes, Topology, Write, routes};
 use silent_standbys::SilentStandbys;
 use threads::Threads;
+pub use threads::bind;
 use tokio::sync::watch;
 
 /// How often a caller that waits for logins should ask [`Proxy::logins_make_progress`].
@@ -109,6 +111,14 @@ pub struct Proxy {
 impl Proxy {
     /// Opens the ports. Clients wait until the first [`Proxy::update`].
     pub fn open(options: &Options) -> Result<Self, OpenError> {
+        Self::open_with(options, bind)
+    }
+
+    /// The same, with the sockets that `open` returns.
+    pub fn open_with(
+        options: &Options,
+        mut open: impl FnMut(SocketAddr) -> std::io::Result<std::net::TcpListener>,
+    ) -> Result<Self, OpenError> {
         let nowhere = Routes {
             write: Write::Wait("this member has just started".into()),
             read: Vec::new(),
@@ -134,7 +144,7 @@ impl Proxy {
                 routing.subscribe(),
             ));
             let bound = threads
-                .listen(*address, listener.clone())
+                .listen(|| open(*address), listener.clone())
                 .map_err(|why| OpenError::Listen { kind: *kind, address: *address, why })?;
             listeners.push((bound, listener));
         }
@@ -154,6 +164,11 @@ impl Proxy {
     /// Replaces the networks from which clients may connect. Open sessions continue.
     pub fn set_allowlist(&self, allowlist: &[Network]) {
         self.admission.set_allowlist(allowlist);
+    }
+
+    /// Replaces the lines of `pg_hba` by which new clients of this server are judged, unless there is an allowlist.
+    pub fn set_rules(&self, server: MemberName, rules: ServerRules) {
+        self.admission.set_rules(server, rules);
     }
 
     /// Sets the certificate with which the proxy sends its own errors to clients that request TLS.

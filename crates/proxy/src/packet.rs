@@ -3,10 +3,15 @@
 //! Source: PostgreSQL's documentation, "Message Formats": StartupMessage, SSLRequest, GSSENCRequest
 //! and CancelRequest. A client that negotiates TLS directly begins with a TLS record.
 
+use howdah_core::options::client_rules::PlainLogin;
+
 /// Maximum length of a startup packet in PostgreSQL, in bytes.
 pub const LONGEST: usize = 10_000;
 /// Maximum length of a CancelRequest, in bytes. The key has up to 256.
 const LONGEST_CANCEL: usize = 12 + 256;
+
+/// PostgreSQL cuts the name of a role or a database after this many bytes.
+const LONGEST_NAME: usize = 63;
 
 const CANCEL: u32 = 80_877_102;
 const SSL: u32 = 80_877_103;
@@ -67,6 +72,27 @@ pub fn parse_startup(bytes: &[u8]) -> Result<Option<(StartupRequest, usize)>, In
 /// Whether this request for encryption is for TLS, and not for GSSAPI.
 pub fn requests_tls(bytes: &[u8]) -> bool {
     read_u32(bytes, 4) == Some(SSL)
+}
+
+/// What a complete StartupMessage asks for; `None` for another packet. As in PostgreSQL, the last value of a parameter counts.
+pub fn login(bytes: &[u8]) -> Option<PlainLogin> {
+    let Ok(Some((StartupRequest::Startup, length))) = parse_startup(bytes) else { return None };
+    let mut login =
+        PlainLogin { user: String::new(), database: String::new(), may_replicate: false };
+    let mut words = bytes.get(8..length)?.split(|byte| *byte == 0);
+    while let Some((name, value)) = words.next().zip(words.next()) {
+        let text = || String::from_utf8_lossy(&value[..value.len().min(LONGEST_NAME)]).into_owned();
+        match name {
+            b"user" => login.user = text(),
+            b"database" => login.database = text(),
+            b"replication" => login.may_replicate |= value != b"database",
+            _ => {}
+        }
+    }
+    if login.database.is_empty() {
+        login.database.clone_from(&login.user);
+    }
+    Some(login)
 }
 
 fn is_http(bytes: &[u8]) -> bool {

@@ -19,6 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::admission::Attempt;
 use crate::counters::Counters;
 use crate::error_response::{self, CANNOT_CONNECT_NOW, ErrorResponse, PROTOCOL_VIOLATION};
 use crate::listener::waiting::Client;
@@ -193,20 +194,34 @@ impl<'a> StartupHandshake<'a> {
 
     /// Returns the server that was already found, or finds one. `None`: the client was rejected.
     async fn server(&mut self) -> io::Result<Option<Server<'a>>> {
-        if let Some(server) = self.server.take() {
-            return Ok(Some(server));
-        }
-        match self.listener.connect(self.waiting_client()).await {
-            Ok(mut server) => {
-                server.stream.write_all(&self.header()?).await?;
-                Ok(Some(server))
+        let found = match self.server.take() {
+            Some(server) => Ok(server),
+            None => match self.listener.connect(self.waiting_client()).await {
+                Ok(mut server) => {
+                    server.stream.write_all(&self.header()?).await?;
+                    Ok(server)
+                }
+                Err(NoServer::ClientGone) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Err(NoServer::Rejected(refusal)) => Err(refusal),
+            },
+        };
+        let refusal = match found {
+            Ok(server) => {
+                let attempt = Attempt {
+                    clients: [self.client.peer_addr()?.ip(), self.peer.ip()],
+                    local: server.stream.local_addr()?.ip(),
+                    server: &server.target.name,
+                    login: packet::login(&self.received),
+                };
+                match self.listener.admission.refusal_by_rules(&attempt).await {
+                    Some(refusal) => refusal,
+                    None => return Ok(Some(server)),
+                }
             }
-            Err(NoServer::ClientGone) => Err(io::ErrorKind::UnexpectedEof.into()),
-            Err(NoServer::Rejected(refusal)) => {
-                self.refuse(&refusal).await?;
-                Ok(None)
-            }
-        }
+            Err(refusal) => refusal,
+        };
+        self.refuse(&refusal).await?;
+        Ok(None)
     }
 
     /// Forwards a request for encryption, and the server's answer.
@@ -316,16 +331,21 @@ impl<'a> StartupHandshake<'a> {
         }
     }
 
-    /// Sends an error to the client. Without a certificate, the proxy declines a request for TLS.
+    /// Sends an error to the client. Without a certificate, the proxy declines a request for TLS. A client that has refused the
+    /// certificate is only disconnected.
     async fn refuse(&mut self, refusal: &ErrorResponse) -> io::Result<()> {
         self.counters.refuse();
-        let certificate = self.listener.admission.certificate();
+        let admission = self.listener.admission.clone();
+        let (certificate, peer) = (admission.certificate(), self.peer.ip());
         let reply = async {
             loop {
                 match (self.packet().await?, &certificate) {
                     (Ok((StartupRequest::Encrypt, length)), _) => {
                         let encrypts =
                             certificate.is_some() && packet::requests_tls(&self.received);
+                        if encrypts && admission.is_distrusted_by(peer) {
+                            return Ok(());
+                        }
                         self.received.drain(..length);
                         self.client.write_all(if encrypts { b"S" } else { b"N" }).await?;
                     }
@@ -339,7 +359,15 @@ impl<'a> StartupHandshake<'a> {
                             refusal,
                         );
                         // Boxed, because each waiting connection would otherwise reserve its memory.
-                        return Box::pin(refused).await;
+                        let refused = Box::pin(refused).await;
+                        // This is the error of an alert.
+                        if refused
+                            .as_ref()
+                            .is_err_and(|why| why.kind() == io::ErrorKind::InvalidData)
+                        {
+                            admission.note_distrust(peer);
+                        }
+                        return refused;
                     }
                     (Ok((StartupRequest::Startup, _)), _) => {
                         return self.client.write_all(&refusal.fatal()).await;

@@ -45,6 +45,14 @@ struct Thread {
     counters: BTreeMap<PortKind, Arc<Counters>>,
 }
 
+/// Opens a port for [`crate::Proxy::open_with`].
+pub fn bind(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)?.into_std()
+}
+
 impl Threads {
     pub fn start(count: usize) -> io::Result<Self> {
         raise_open_files_limit();
@@ -53,15 +61,18 @@ impl Threads {
         Ok(Self { threads: threads.into(), stopping })
     }
 
-    /// Accepts connections at this address. Returns the address with the actual port.
-    pub fn listen(&self, address: SocketAddr, listener: Arc<Listener>) -> io::Result<SocketAddr> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(address)?;
+    /// Accepts connections at the socket that `open` returns. Returns the address with the actual port.
+    pub fn listen(
+        &self,
+        open: impl FnOnce() -> io::Result<std::net::TcpListener>,
+        listener: Arc<Listener>,
+    ) -> io::Result<SocketAddr> {
         let first = &self.threads[0].handle;
         let socket = {
             let _inside = first.enter();
-            socket.listen(BACKLOG)?
+            let socket = open()?;
+            socket.set_nonblocking(true)?;
+            TcpListener::from_std(socket)?
         };
         let bound = socket.local_addr()?;
         if let Some(limit) = listener.limits.idle_timeout {

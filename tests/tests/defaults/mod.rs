@@ -1,8 +1,10 @@
-//! A cluster whose files have no optional key loses nothing that a user has not given up in writing.
+//! A cluster whose files have no optional key loses and opens nothing that a user has not given up in writing.
 
+mod access;
 mod commits;
 mod logical;
 mod planned_work;
+mod through_proxy;
 
 use anyhow::Result;
 use howdah_tests::Cluster;

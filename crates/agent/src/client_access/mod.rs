@@ -11,9 +11,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use howdah_config::Config;
+use howdah_core::status::Detector;
 use howdah_proxy::Proxy;
 use howdah_proxy::route::Topology;
-use howdah_routing::pgbouncer::{Controller, PgBouncer, PgBouncers};
+use howdah_routing::pgbouncer::{Controller, PgBouncer, PgBouncers, version};
 use howdah_routing::{agent_check, proxy_control};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -56,7 +57,15 @@ impl ClientAccess {
             PgBouncers::start(&node.config.pgbouncer, Controller::Agent, |pgbouncer| {
                 tasks.spawn(&format!("PgBouncer {}", pgbouncer.address), pgbouncer, PgBouncer::run);
             });
+        if pgbouncers.is_some() {
+            tasks.spawn("PgBouncer's version", node.clone(), |node| async move {
+                let report = |problem| node.problems.set(Detector::PgBouncerVersion, problem);
+                version::watch(&node.config.pgbouncer, report).await;
+            });
+        }
         self.pgbouncers.clone_from(&pgbouncers);
+        let input = (context.clone(), self.proxy.clone());
+        tasks.spawn("proxy access", input, |(context, proxy)| proxy_access::run(context, proxy));
         let agent_check = self.agent_check.clone();
         let has_vip = node.config.vip.is_some();
         if self.proxy.is_none() && pgbouncers.is_none() && agent_check.is_none() && !has_vip {
@@ -65,8 +74,9 @@ impl ClientAccess {
         if let Some(proxy) = &self.proxy {
             context.metrics.set_proxy(proxy.clone());
             let input = (context.clone(), proxy.clone());
-            tasks
-                .spawn("proxy access", input, |(context, proxy)| proxy_access::run(context, proxy));
+            tasks.spawn("pg_hba of the other members", input, |(context, proxy)| {
+                proxy_access::follow_other_members(context, proxy)
+            });
         }
         let (topologies, topology) = watch::channel(Topology::default());
         let input = (node.clone(), self.proxy.clone(), pgbouncers, topologies);

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use howdah_config::Config;
+use howdah_config::{Config, public_value};
 use howdah_core::ClusterState;
 use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
-use howdah_operations::logs::{redacted, secrets};
+use howdah_operations::logs::{OWN_LOG, public_log, redacted, secrets};
 use howdah_rpc::control::{
     EventsRequest, ExplainRequest, GetConfigRequest, HistoryRequest, LogsRequest, StatusRequest,
 };
 use serde::Serialize;
+use serde_json::Value;
 
 use super::{act, doctor};
 use crate::args::{Format, Global};
@@ -133,9 +134,8 @@ async fn of_cluster(collected: &mut Collected, client: &mut Client) {
     });
     collected.add(
         "settings.json",
-        settings.and_then(|settings| {
-            output::render(Format::Json, &without_secrets(settings), String::new)
-        }),
+        settings
+            .and_then(|settings| output::render(Format::Json, &public("", settings), String::new)),
     );
     let events = async {
         let mut stream = client.events(EventsRequest { follow: false }).await?.into_inner();
@@ -148,30 +148,20 @@ async fn of_cluster(collected: &mut Collected, client: &mut Client) {
     collected.add("events.txt", events.await);
 }
 
-/// A command can contain a secret in any form.
-fn is_command(key: &str) -> bool {
-    key.ends_with("command")
-        || key.ends_with("conninfo")
-        || key.contains("callbacks.")
-        || key.ends_with("_promote")
-        || key.ends_with("_stop")
-        || key.ends_with("_bootstrap")
-}
-
-/// Applications and extensions keep keys in parameters of their own, under any name.
-fn is_custom(parameter: &str) -> bool {
-    parameter.contains('.')
-}
-
-fn without_secrets(mut settings: serde_json::Value) -> serde_json::Value {
-    for (key, value) in settings.as_object_mut().into_iter().flatten() {
-        *value = if is_command(key) || is_custom(key) {
-            "[removed]".into()
-        } else {
-            without_secrets(value.take())
-        };
+/// `path` is the key of this value.
+fn public(path: &str, value: Value) -> Value {
+    match value {
+        Value::String(text) => public_value(path, &text).into(),
+        Value::Array(items) => items.into_iter().map(|item| public(path, item)).collect(),
+        Value::Object(keys) => {
+            let within = |(key, value): (String, Value)| {
+                let value = public(format!("{path}.{key}").trim_start_matches('.'), value);
+                (key, value)
+            };
+            Value::Object(keys.into_iter().map(within).collect())
+        }
+        other => other,
     }
-    settings
 }
 
 /// Each member has its own view, and its own logs.
@@ -191,7 +181,7 @@ async fn of_members(collected: &mut Collected, reached: &Reached, endpoints: &En
         collected.add(&format!("{name}/status.json"), json);
         match logs_of(address, endpoints).await {
             Ok(logs) => logs.into_iter().for_each(|(log, text)| {
-                collected.add(&format!("{name}/{log}"), Ok::<_, String>(text))
+                collected.add(&format!("{name}/{log}"), Ok::<_, String>(public_log(&log, &text)))
             }),
             Err(why) => collected.add(&format!("{name}/logs"), Err(why)),
         }
@@ -201,14 +191,11 @@ async fn of_members(collected: &mut Collected, reached: &Reached, endpoints: &En
 /// These do not need a running member. The journal also has the lines of the guard, and of earlier agents.
 async fn of_this_machine(collected: &mut Collected, config: &Config) {
     let values = config.values.all_shown().into_iter();
-    let lines = values.map(|(key, value)| {
-        let is_hidden = is_command(key)
-            || key.split_once("parameters.").is_some_and(|(_, name)| is_custom(name));
-        plain(&format!("{key}: {}", if is_hidden { "[removed]" } else { &value })) + "\n"
-    });
+    let lines =
+        values.map(|(key, value)| plain(&format!("{key}: {}", public_value(key, &value))) + "\n");
     collected.add("local/configuration.txt", Ok::<_, String>(lines.collect()));
     for (log, text) in howdah_operations::logs::of_postgres(config) {
-        collected.add(&format!("local/{log}"), Ok::<_, String>(text));
+        collected.add(&format!("local/{log}"), Ok::<_, String>(public_log(&log, &text)));
     }
     let mut journal = tokio::process::Command::new("journalctl");
     journal.args([
@@ -227,7 +214,7 @@ async fn of_this_machine(collected: &mut Collected, config: &Config) {
     {
         collected.add(
             "local/journal.log",
-            Ok::<_, String>(String::from_utf8_lossy(&output.stdout).into_owned()),
+            Ok::<_, String>(public_log(OWN_LOG, &String::from_utf8_lossy(&output.stdout))),
         );
     }
 }
@@ -295,7 +282,7 @@ pub(super) async fn run(global: &Global, args: &ReportArgs) -> Result<u8, Failur
         let file = plain(&view.file);
         let count = view.files.len();
         format!(
-            "{missing_lines}Wrote {file}, with {count} files. It has no passwords, but names and addresses; read it before you share it.\n"
+            "{missing_lines}Wrote {file}, with {count} files. It has no passwords or data, but names and addresses; read it before you share it.\n"
         )
     };
     output::print(&output::render(global.output, &view, text)?).map(|()| DONE)

@@ -1,6 +1,7 @@
 //! `howdah restart`: restarts PostgreSQL on members, one after the other.
 
 mod by_client;
+mod locked_out;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +16,8 @@ use howdah_core::{MemberName, millis};
 use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{CancelProcedureRequest, RestartRequest};
 
-use super::act::{Confirm, confirm, follow, members_exist, show_cluster, unknown_member};
-use super::{procedure, schedule};
+use super::act::{Confirm, follow, members_exist, show_cluster, unknown_member};
+use super::{long_work, procedure, schedule};
 use crate::args::{Global, Role, When, duration};
 use crate::client::{self, Reached};
 use crate::failure::{DONE, Failure};
@@ -88,9 +89,15 @@ pub(super) async fn run(global: &Global, args: &RestartArgs) -> Result<u8, Failu
         super::switchover::show_discarded_work(global.output, &mut reached).await?;
     }
     if args.agents && reached.status.feature_level < howdah_core::level::V0_7_0 {
+        locked_out::check(global, &reached.status, &endpoints).await?;
         super::act::say_lines(global.output, &reached.status.new_defaults())?;
     }
-    confirm(&question, &Confirm::Yes, args.yes)?;
+    // A session through the proxy of an agent can be on any server.
+    let is_now = !matches!(args.scheduled, Some(When(Some(_))));
+    let is_concerned = |member: &MemberReport| {
+        is_now && (args.agents || sequence.steps.iter().any(|step| step.member == member.name))
+    };
+    long_work::confirm(global, (&question, &Confirm::Yes, args.yes), is_concerned).await?;
     if let Some(When(Some(at_ms))) = args.scheduled {
         return add_to_schedule(global, args, &mut reached, &sequence, at_ms).await;
     }

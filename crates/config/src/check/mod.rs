@@ -14,6 +14,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use howdah_core::Settings;
+use howdah_core::text::shell_path;
 use howdah_pgdata::conf::judge;
 use howdah_pgdata::conf::settings::replaces_tls;
 use howdah_pgdata::conf::trial::{RefusedChange, Trial};
@@ -34,6 +35,14 @@ impl Config {
     /// Checks this machine: programs, parameters, directories, certificates, owners and modes.
     pub fn check(&self) -> Vec<Finding> {
         machine(self)
+    }
+
+    /// The part of [`Self::check`] that concerns the section `backup`.
+    pub fn check_backup(&self) -> Vec<Finding> {
+        let mut checker = Checker { config: self, findings: Vec::new() };
+        let user = checker.user();
+        checker.backup(user.as_ref());
+        checker.findings
     }
 
     /// Checks the parameters in these cluster-wide settings with this machine's PostgreSQL.
@@ -257,7 +266,7 @@ impl Checker<'_> {
                 "{} has mode {mode:04o}, but PostgreSQL requires 0700 or 0750",
                 dir.display()
             );
-            self.add(KEY, what, format!("run `chmod 0700 {}`", dir.display()));
+            self.add(KEY, what, format!("run `chmod 0700 {}`", shell_path(&dir)));
         }
         let version = version.trim();
         if let Some(major) = major.filter(|major| major.to_string() != version) {
@@ -383,17 +392,17 @@ impl Checker<'_> {
             // A directory higher up, or `/`, belongs to the system.
             let remedy = match dir.parent().filter(|own| own.parent().is_some()) {
                 Some(own) if own == parent => {
-                    format!("run `chown {} {}`", user.name, own.display())
+                    format!("run `chown {} {}`", user.name, shell_path(own))
                 }
                 own => {
-                    format!("run `install -d -o {} {}`", user.name, own.unwrap_or(dir).display())
+                    format!("run `install -d -o {} {}`", user.name, shell_path(own.unwrap_or(dir)))
                 }
             };
             let remedy = format!("{remedy}, or choose another directory");
             self.add(key, what, remedy);
         } else if let Some(closed) = parent.ancestors().find(|above| !can_enter(above, user)) {
             let what = format!("{} cannot enter {}", user.name, closed.display());
-            self.add(key, what, format!("run `chmod o+x {}`", closed.display()));
+            self.add(key, what, format!("run `chmod o+x {}`", shell_path(closed)));
         }
     }
 
@@ -419,7 +428,7 @@ impl Checker<'_> {
     fn owned(&mut self, key: &str, dir: &Path, meta: &Metadata, user: Option<&User>) {
         let Some(user) = user.filter(|user| user.uid.as_raw() != meta.uid()) else { return };
         let what = format!("{} belongs to uid {}, not to {}", dir.display(), meta.uid(), user.name);
-        self.add(key, what, format!("run `chown -R {} {}`", user.name, dir.display()));
+        self.add(key, what, format!("run `chown -R {} {}`", user.name, shell_path(dir)));
     }
 
     /// Checks that this user can read the file: after a start as root, the agent reads the file again as this user.
@@ -427,7 +436,7 @@ impl Checker<'_> {
         let Ok(meta) = std::fs::metadata(file) else { return };
         if !may(&meta, user, 0o4) {
             let what = format!("{} cannot read {}", user.name, file.display());
-            self.add("", what, format!("run `chown {} {}`", user.name, file.display()));
+            self.add("", what, format!("run `chown {} {}`", user.name, shell_path(file)));
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::schema::addresses::host_port;
 use crate::schema::error::{Finding, Warning};
 use crate::sections::Config;
+use howdah_core::text::shell_word;
 
 /// Time limit for a connection to another member.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -47,7 +48,9 @@ fn debian_cluster(port: u16) -> Option<String> {
         format!(
             "Debian's cluster {version}/{name} has this port: stop it with `systemctl disable --now postgresql`; to use \
              its data, also give `howdah init` the option `--data-dir {data_dir}`; to delete it with all its data, run \
-             `pg_dropcluster --stop {version} {name}`"
+             `pg_dropcluster --stop {version} {name}`",
+            data_dir = shell_word(data_dir),
+            name = shell_word(name)
         )
     })
 }

@@ -4,6 +4,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use howdah_core::text::shell_word;
 use howdah_pgdata::conf::judge::{Judge, Parameters};
 use howdah_pgdata::conf::settings::replaces_tls;
 use howdah_pgdata::versions;
@@ -200,6 +201,7 @@ impl<'a> Checker<'a> {
                 meta.uid(),
                 meta.mode() & 0o777
             );
+            let path = shell_word(&path.to_string());
             self.add(key, what, format!("run `chown {name} {path}` and `chmod 0600 {path}`"));
         }
     }

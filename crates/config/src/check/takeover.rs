@@ -115,12 +115,11 @@ fn access(config: &Config, running: &Running) -> Vec<Finding> {
         let Some(old) = running.value(parameter).and_then(|value| read(value.as_ref())) else {
             continue;
         };
-        let new = match pg.data_dir.join("postgresql.conf").exists() {
-            _ if !configured.is_empty() => rules(configured.iter().map(String::as_str)),
-            true => read(&pg.data_dir.join(format!("{list}.conf"))).unwrap_or_default(),
-            // The server's own files are copied.
-            false => continue,
-        };
+        // The server's own lines are kept.
+        if configured.is_empty() {
+            continue;
+        }
+        let new = rules(configured.iter().map(String::as_str));
         let only = |one: &[String], other: &[String], verb: &str| -> Vec<String> {
             let lines = one.iter().filter(|line| !other.contains(line));
             lines.map(|line| format!("the line `{}` is {verb}", without_secrets(line))).collect()

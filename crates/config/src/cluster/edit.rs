@@ -174,7 +174,7 @@ fn read(document: &Json, current: &Settings, config: Option<&Config>) -> (Settin
     if !settings.backup.is_empty() && config.is_some_and(|config| config.backup.is_none()) {
         let key = format!("{PREFIX}backup");
         let what = "has no effect without a store";
-        report.warn(&Place::Whole, &key, what, "add the section `backup` to each member's file");
+        report.warn(&Place::Whole, &key, what, "run `howdah backup enable`");
     }
     let (errors, warnings) = report.into_findings();
     let mut findings = [errors, warnings].concat();

@@ -12,7 +12,7 @@ use howdah_core::{ClusterState, Settings};
 use serde_json::{Value, json};
 
 use crate::explain;
-use crate::schema::secret::{NOT_SHOWN, is_private_parameter};
+use crate::schema::secret::{NOT_SHOWN, is_private_parameter, public_hba_line};
 use crate::sections::Config;
 pub use crate::sections::document::{MODE, STRICT, SUBSCRIPTIONS, shown, values};
 use crate::sections::document::{differing_keys, document};
@@ -48,6 +48,7 @@ pub fn hide_private_parameters(settings: &mut Settings) {
             NOT_SHOWN.clone_into(value);
         }
     }
+    settings.pg_hba.iter_mut().for_each(|line| *line = public_hba_line(line));
 }
 
 /// The lines that `howdah init` gives a cluster.

@@ -16,10 +16,11 @@ const WRITTEN: &str = "written";
 pub fn for_store(settings: &Settings) -> String {
     let mut stored = document(&Settings {
         standby_cluster: None,
-        asynchronous_subscriptions: settings
-            .asynchronous_subscriptions
-            .clone()
-            .filter(|_| !settings.inherits_subscriptions),
+        asynchronous_subscriptions: if settings.inherits_subscriptions {
+            None
+        } else {
+            settings.asynchronous_subscriptions.clone()
+        },
         ..settings.clone()
     });
     let written =

@@ -45,6 +45,12 @@ pub fn value(text: &str) -> String {
     conf_value(text.as_bytes()).unwrap_or_else(|| text.to_owned())
 }
 
+/// Like [`value`], but a free text without quotes stays as it was typed, also with a `#`, or with a space at its end.
+pub fn value_of(parameter: &str, text: &str) -> String {
+    let is_text = super::parameters::is_text(&parameter.to_ascii_lowercase()) != Some(false);
+    if is_text && !text.starts_with('\'') { text.to_owned() } else { value(text.trim_start()) }
+}
+
 /// Whether the whole text is one value in quotes.
 pub(crate) fn is_quoted(text: &str) -> bool {
     syntax::quoted(text.as_bytes()).is_some_and(|(_, rest)| rest.is_empty())

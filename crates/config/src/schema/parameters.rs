@@ -14,7 +14,7 @@ use howdah_pgdata::versions::{NEWEST, OLDEST};
 
 use super::reader::{Effect, Origin, Section, nearest};
 use super::value::{Entry, Place, Value};
-pub(crate) use table::needs_restart;
+pub(crate) use table::{is_text, needs_restart};
 
 /// Parameters that are ignored with a warning, because howdah sets them.
 const IGNORED: &[(&str, &str)] = &[

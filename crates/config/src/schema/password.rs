@@ -7,6 +7,7 @@ use std::path::Path;
 use super::reader::Section;
 use super::secret::Secret;
 use super::value::Value;
+use howdah_core::text::shell_path;
 
 /// Reads `password` or `password_file`.
 pub(crate) fn read(section: &Section<'_>) -> Option<Secret> {
@@ -69,7 +70,7 @@ fn read_password_file(section: &Section<'_>, key: &str, path: &Path) -> Option<S
     };
     if meta.permissions().mode() & 0o007 != 0 {
         let what = format!("all users can access {}", path.display());
-        section.exposed(key, what, &format!("run `chmod 600 {}`", path.display()));
+        section.exposed(key, what, &format!("run `chmod 600 {}`", shell_path(path)));
     }
     let text = howdah_pki::text::decode(&bytes);
     let (what, remedy) = match text.as_deref().map(|text| text.trim_end_matches(['\n', '\r'])) {

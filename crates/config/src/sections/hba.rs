@@ -5,6 +5,7 @@
 //! write but PostgreSQL rejects.
 
 mod address;
+pub(crate) mod client_rules;
 mod method;
 pub(crate) mod tokens;
 

@@ -85,6 +85,8 @@ pub(crate) fn read(top: &Section<'_>) -> ProxyConfig {
     }
 }
 
+const BY_HBA: &str = "as pg_hba permits";
+
 fn allowlist(section: &Section<'_>) -> Vec<Network> {
     const KEY: &str = "allowlist";
     let entries = section.list(KEY);
@@ -104,13 +106,13 @@ fn allowlist(section: &Section<'_>) -> Vec<Network> {
         }
     }
     if entries.is_empty() {
-        section.resolved(KEY, "all");
+        section.resolved(KEY, BY_HBA);
         // A template whose variable is missing must not open the ports to everyone.
         if section.has(KEY) {
             section.error(
                 KEY,
                 "is empty",
-                "list the clients' networks, or remove the key to permit all",
+                "list the clients' networks, or remove the key, so that pg_hba decides",
             );
         }
     }

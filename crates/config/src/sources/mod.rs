@@ -6,6 +6,7 @@
 pub mod env;
 pub mod image;
 pub mod shared;
+pub mod stored_backup;
 pub mod translate;
 
 use std::collections::BTreeMap;
@@ -94,6 +95,8 @@ pub struct Sources {
     pub is_for_proxy: bool,
     /// One socket can listen on all addresses of IPv4 and IPv6. Otherwise, `*` means those of IPv4.
     pub has_both_families: bool,
+    /// See [`stored_backup`]. It is found when the data directory is known.
+    pub stored_backup: Option<SourceFile>,
 }
 
 impl Sources {
@@ -207,6 +210,9 @@ impl Sources {
         if self.container == Container::Image {
             image::apply(&mut root, self, report);
         }
+        if let Some(file) = &self.stored_backup {
+            stored_backup::apply(&mut root, file)?;
+        }
         Ok(root)
     }
 
@@ -235,7 +241,11 @@ impl Sources {
 
     /// An empty report about these sources.
     pub(super) fn report(&self) -> Report {
-        let modes = self.files.iter().map(|file| (Arc::from(file.path.as_path()), file.mode));
+        let modes = self
+            .files
+            .iter()
+            .chain(&self.stored_backup)
+            .map(|file| (Arc::from(file.path.as_path()), file.mode));
         let mut report = Report::new(self.named.clone(), modes.collect());
         report.container = self.container;
         report.has_both_families = self.has_both_families;
@@ -276,7 +286,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     Ok(files)
 }
 
-fn read_file(path: PathBuf) -> Result<SourceFile, ConfigError> {
+pub(crate) fn read_file(path: PathBuf) -> Result<SourceFile, ConfigError> {
     let failed = |source: std::io::Error| ConfigError::read(&path, source);
     let file = std::fs::File::open(&path).map_err(failed)?;
     let mode = file.metadata().map_err(failed)?.permissions().mode();

@@ -1,14 +1,16 @@
 //! The ports of the proxy, and their limits.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     pub listen: BTreeMap<PortKind, SocketAddr>,
     pub limits: Limits,
-    /// The networks from which clients may connect. Empty: all.
+    /// The networks from which clients may connect. Empty: those that gain nothing by the proxy's address.
     pub allowlist: Vec<Network>,
     /// Threads that forward data.
     pub threads: usize,
@@ -68,13 +70,47 @@ pub enum PrimaryReads {
 }
 
 /// An IP address, and the number of its leading bits that count.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Network {
     pub address: IpAddr,
     pub bits: u32,
 }
 
 impl Network {
+    pub const EVERYWHERE: [Self; 2] = [
+        Self { address: IpAddr::V4(Ipv4Addr::UNSPECIFIED), bits: 0 },
+        Self { address: IpAddr::V6(Ipv6Addr::UNSPECIFIED), bits: 0 },
+    ];
+
+    pub fn of_host(address: IpAddr) -> Self {
+        Self { address, bits: if address.is_ipv4() { 32 } else { 128 } }
+    }
+
+    /// `None` if the mask has a gap.
+    pub fn with_mask(address: IpAddr, mask: IpAddr) -> Option<Self> {
+        let (bits, all) = match mask {
+            IpAddr::V4(mask) => (mask.to_bits().leading_ones(), mask.to_bits().count_ones()),
+            IpAddr::V6(mask) => (mask.to_bits().leading_ones(), mask.to_bits().count_ones()),
+        };
+        (bits == all).then_some(Self { address, bits })
+    }
+
+    /// Its first address, and the first one after it.
+    pub fn edges(self) -> [IpAddr; 2] {
+        match self.address {
+            IpAddr::V4(address) => {
+                let (all, hosts) = (address.to_bits(), u32::MAX.unbounded_shr(self.bits));
+                [all & !hosts, (all | hosts).wrapping_add(1)]
+                    .map(|bits| Ipv4Addr::from(bits).into())
+            }
+            IpAddr::V6(address) => {
+                let (all, hosts) = (address.to_bits(), u128::MAX.unbounded_shr(self.bits));
+                [all & !hosts, (all | hosts).wrapping_add(1)]
+                    .map(|bits| Ipv6Addr::from(bits).into())
+            }
+        }
+    }
+
     /// Parses `ADDRESS[/BITS]`.
     pub fn parse(text: &str) -> Option<Self> {
         let (address, bits) = text.split_once('/').map_or((text, None), |(a, b)| (a, Some(b)));

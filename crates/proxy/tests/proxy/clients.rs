@@ -80,6 +80,7 @@ async fn proxy_headers_are_required_and_sent_if_configured() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (proxy, write, _) = proxy(limits);
     proxy.update(&topology(1, &[("n1", listener.local_addr().unwrap())]));
+    proxy.set_rules("n1".into(), howdah_proxy::ServerRules::default());
     let mut without = client(write).await;
     assert_eq!(read_bytes(&mut without, 1).await, b"");
     let mut with = TcpStream::connect(write).await.unwrap();

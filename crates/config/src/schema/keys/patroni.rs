@@ -36,7 +36,7 @@ pub(crate) const ONLY_CLUSTER_WIDE: [&str; 10] = [
     "wal_level",
 ];
 
-/// The messages for keys whose function is lost. `howdah import` leaves these keys out.
+/// The messages for keys whose function is lost. `howdah import` leaves these keys out, but refuses to drop access rules.
 pub(crate) const PARAMETERS_BY_ROLE: &str =
     "parameters for only one role are not supported, so these have no effect";
 pub(crate) const LINES_BY_ROLE: &str =

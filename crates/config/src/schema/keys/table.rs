@@ -85,7 +85,7 @@ pub const KEYS: &[Key] = &[
     own("proxy.read_only", Listen, Derived("closed"), Restart, "Address of the read-only port, which routes to a standby. Usually port 5001."),
     own("proxy.any", Listen, Derived("closed"), Restart, "Address of the port that routes to any running server. Usually port 5002."),
     own("proxy.agent_check", Listen, Derived("closed"), Restart, "Address of the port for HAProxy's agent check. It does not need the other ports. See `howdah haproxy config --agent-port`."),
-    own("proxy.allowlist", Text("list of addresses or networks"), Derived("all"), Reload, "Only these clients may use the proxy's ports. `pg_hba` [cannot tell them apart](proxy.md#permitted-networks)."),
+    own("proxy.allowlist", Text("list of addresses or networks"), Derived("as `pg_hba` permits"), Reload, "Only these clients may use the proxy's ports, and they [get the lines of `pg_hba` for the proxy's address](proxy.md#permitted-networks)."),
     own("proxy.hold_timeout", at_least(0), Fixed("30s"), Restart, "How long a new connection waits for a suitable server before it gets an error."),
     own("proxy.hold_limit", Number(0, i64::MAX), Fixed("1000"), Restart, "Maximum number of waiting connections, for each port."),
     own("proxy.max_connections", Number(1, i64::MAX), Fixed("10000"), Restart, "Maximum number of connections, for each port. Each needs two open files."),

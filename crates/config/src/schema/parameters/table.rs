@@ -81,6 +81,11 @@ fn row(line: &'static str) -> Option<(&'static str, Row)> {
     Some((name, row))
 }
 
+/// Whether any version takes a free text. `None` if the parameter is unknown.
+pub(crate) fn is_text(name: &str) -> Option<bool> {
+    TABLE.get(name).map(|rows| rows.iter().any(|row| matches!(row.kind, Kind::Text)))
+}
+
 /// Whether a change of the parameter needs a restart of PostgreSQL. `None` if the parameter is unknown.
 pub(crate) fn needs_restart(name: &str) -> Option<bool> {
     TABLE.get(name).map(|rows| rows.iter().any(|row| row.needs_restart))

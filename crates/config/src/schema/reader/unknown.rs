@@ -76,7 +76,7 @@ impl Section<'_> {
                 let remedy = format!(
                     "move the lines that should always apply to `{list}`, and remove this key"
                 );
-                report.warn_as(FindingKind::Lost, place, &path, patroni::LINES_BY_ROLE, &remedy);
+                report.fail_check(place, &path, patroni::LINES_BY_ROLE, &remedy);
             }
             Some("parameters") => {
                 let remedy = "move those that should always apply to `parameters`";
