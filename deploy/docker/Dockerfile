@@ -26,9 +26,12 @@ FROM $BASE
 ARG PG_MAJOR=17
 # For a major upgrade: the version that the data has now.
 ARG PG_OLD=
+# With any value, the build uses no other repository than those of the base.
+ARG ONLY_DEBIAN=
 
 # The user and the sample configuration have the ids and the path of the official image. The repository of the
-# PostgreSQL project is added only if Debian lacks the versions. The key that ssl-cert generates must not be shipped.
+# PostgreSQL project is added only if Debian lacks the versions. If it cannot be reached, PgBouncer is the newest of Debian.
+# The key that ssl-cert generates must not be shipped.
 RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
     add() { apt-get install --yes --no-install-recommends "$@"; }; \
     apt-get update; \
@@ -38,9 +41,10 @@ RUN set -eu; export DEBIAN_FRONTEND=noninteractive; \
     mkdir -p /etc/postgresql-common/createcluster.d; \
     echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/howdah.conf; \
     pgbackrest="pgbackrest (>= $([ "$PG_MAJOR" -lt 19 ] && echo 2.55 || echo 2.60))"; \
-    if ! apt-get satisfy --simulate "postgresql-$PG_MAJOR, ${PG_OLD:+postgresql-$PG_OLD,} $pgbackrest" >/dev/null 2>&1; then \
+    has() { apt-get satisfy --simulate "$1" >/dev/null 2>&1; }; \
+    if ! has "postgresql-$PG_MAJOR, ${PG_OLD:+postgresql-$PG_OLD,} $pgbackrest, pgbouncer (>= 1.26.2)" && [ -z "$ONLY_DEBIAN" ]; then \
         add ca-certificates gnupg postgresql-common; \
-        /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y; \
+        /usr/share/postgresql-common/pgdg/apt.postgresql.org.sh -y || rm -f /etc/apt/sources.list.d/pgdg.*; \
     fi; \
     add "postgresql-$PG_MAJOR" ${PG_OLD:+"postgresql-$PG_OLD"} \
         pgbackrest pgbouncer ca-certificates libnss-wrapper locales tzdata xz-utils zstd; \

@@ -58,9 +58,9 @@ settings:
   synchronous_mode: quorum
   postgresql:
     parameters: {}
-    pg_hba:
-      - local all all trust
-      - host all all all scram-sha-256
+    # Without lines, a release keeps those that it has. A new one requires TLS and a password:
+    #   [local all all trust, hostssl all all all scram-sha-256]
+    pg_hba: []
 
 # Further keys of each member's configuration, such as `drills`, `notifications` or `bootstrap.initdb`. They are in an
 # annotation of each pod, so use the keys that end in `_file` for secrets.

@@ -13,7 +13,7 @@ use howdah_core::procedure::Work;
 use howdah_core::progress::Progress;
 use howdah_core::provision::{self, Objects};
 use howdah_core::{MemberName, Rejection};
-use howdah_node::{NodeHandle, clock};
+use howdah_node::{Delay, NodeHandle, clock};
 use howdah_operations::commands::provision::Provision;
 use howdah_operations::commands::settings::{self, EditError};
 use howdah_operations::commands::{members, procedure, upgrade};
@@ -85,6 +85,7 @@ impl Steps<'_> {
             Work::Blocked(why) => Some(format!("cannot remove a member: {why}")),
             Work::Remove(name) => self.remove(&name, desired).await.map(|()| None)?,
 
+            Work::Restart(_) if self.awaits_clients("the rolling restart") => None,
             Work::Restart(sequence) => {
                 runner::run(node, &self.caller(), procedure::Begin(*sequence)).await?;
                 self.announce("began a rolling restart", &[]).await;
@@ -92,6 +93,12 @@ impl Steps<'_> {
             }
         };
         Err(waiting.map_or(Obstacle::Passing, Obstacle::Waiting))
+    }
+
+    /// Whether an operation that ends all sessions must wait for the long work of clients.
+    fn awaits_clients(&self, operation: &'static str) -> bool {
+        let members = Vec::from_iter(self.node.state().members.keys().cloned());
+        self.node.delay_by_long_work(operation, &members) == Delay::Wait
     }
 
     async fn settings(&self, mut document: Value) -> Result<(), Obstacle> {
@@ -124,6 +131,7 @@ impl Steps<'_> {
     async fn objects(&self, mut objects: Objects) -> Result<(), Obstacle> {
         let node = self.node;
         let mut result = Ok(());
+        *node.observations.declared_roles.lock() = objects.roles.keys().cloned().collect();
         for (name, role) in &mut objects.roles {
             let Some(release) = self.release else { break };
             let Some(source) = release.passwords.get(name) else { continue };
@@ -179,6 +187,9 @@ impl Steps<'_> {
     }
 
     pub async fn upgrade(&self, wanted: &WantedVersion, to: u32) -> Result<(), Obstacle> {
+        if self.awaits_clients("the upgrade") {
+            return Err(Obstacle::Passing);
+        }
         let request = UpgradeRequest {
             action: Some(Action::To(to)),
             max_pause_ms: howdah_config::parse_duration(&wanted.max_pause)

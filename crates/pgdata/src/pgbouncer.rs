@@ -42,6 +42,12 @@ impl Console {
         self.answer(command, limit).await.map(drop)
     }
 
+    /// Such as `1.26.2`.
+    pub async fn version(&self, limit: Duration) -> Result<String, SessionError> {
+        let rows = self.columns("SHOW VERSION", ["version"], limit).await?;
+        Ok(rows.iter().flatten().map(|text| text.trim_start_matches("PgBouncer ")).collect())
+    }
+
     /// Whether further processes can listen on the same port.
     pub async fn shares_its_port(&self, limit: Duration) -> Result<bool, SessionError> {
         let settings = self.columns("SHOW CONFIG", ["key", "value"], limit).await?;

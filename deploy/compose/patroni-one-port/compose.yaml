@@ -1,5 +1,5 @@
 # Replaces Patroni, etcd, and an HAProxy with port 5000 for the primary.
-# The passwords are examples. Change them before you publish a port on another address.
+# The first start generates the secrets. `docker compose exec proxy cat /howdah-secrets/postgres` prints the superuser's password.
 x-howdah: &howdah
   image: ${HOWDAH_IMAGE:-howdah:17}
   restart: unless-stopped
@@ -8,7 +8,9 @@ x-howdah: &howdah
   dns_opt: ["timeout:1", "attempts:1"] # the lookup of a stopped member must not delay a failover
   networks: [postgres-cluster]
   environment:
-    HOWDAH_RAFT_PASSWORD: ${HOWDAH_RAFT_PASSWORD:-replace-this-example-secret}
+    # These come from the file .env, if it has them.
+    HOWDAH_RAFT_PASSWORD:
+    POSTGRES_PASSWORD:
 
 # The volumes are mounted one level above the data directory, because Howdah keeps files beside it.
 services:
@@ -18,6 +20,7 @@ services:
     hostname: patroni-master
     volumes:
       - patroni-data-master:/var/lib/postgresql
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
     ports:
       - 127.0.0.1:5432:5432
@@ -28,6 +31,7 @@ services:
     hostname: patroni-replica-1
     volumes:
       - patroni-data-replica-1:/var/lib/postgresql
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
     ports:
       - 127.0.0.1:5433:5432
@@ -38,6 +42,7 @@ services:
     hostname: patroni-replica-2
     volumes:
       - patroni-data-replica-2:/var/lib/postgresql
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
     ports:
       - 127.0.0.1:5434:5432
@@ -46,6 +51,7 @@ services:
     <<: *howdah
     command: howdah proxy
     volumes:
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
     ports:
       - 127.0.0.1:5000:5000
@@ -60,3 +66,4 @@ volumes:
   patroni-data-master:
   patroni-data-replica-1:
   patroni-data-replica-2:
+  secrets:

@@ -29,7 +29,8 @@ bootstrap:
     - encoding: UTF8
     - locale: en_US.UTF-8
   pg_hba:
-    - local all all trust # Patroni has kept this line from initdb
+    # Was `local all all trust`. Howdah's own line admits the container's user as the superuser.
+    - local all all md5
     - host replication replicator 0.0.0.0/0 md5
     - host all all 0.0.0.0/0 md5
 
@@ -39,10 +40,9 @@ postgresql:
   # Was haproxy:5000. Standbys and proxies must reach this very server at this address.
   connect_address: ${NAME}:5432
   data_dir: /var/lib/postgresql/data
+  # The passwords are generated.
   authentication:
     replication:
       username: replicator
-      password: replicatorpass
     superuser:
       username: admin
-      password: secret

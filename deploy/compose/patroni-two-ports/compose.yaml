@@ -1,5 +1,5 @@
 # Replaces Patroni, etcd, and an HAProxy with port 5000 for writes and port 5001 for reads.
-# The passwords are examples. Change them before you publish a port on another address.
+# The first start generates the secrets. `docker compose exec proxy cat /howdah-secrets/postgres` prints the superuser's password.
 x-howdah: &howdah
   image: ${HOWDAH_IMAGE:-howdah:15}
   restart: unless-stopped
@@ -7,7 +7,9 @@ x-howdah: &howdah
   shm_size: 256m # for parallel queries
   dns_opt: ["timeout:1", "attempts:1"] # the lookup of a stopped member must not delay a failover
   environment:
-    HOWDAH_RAFT_PASSWORD: ${HOWDAH_RAFT_PASSWORD:-replace-this-example-secret}
+    # These come from the file .env, if it has them.
+    HOWDAH_RAFT_PASSWORD:
+    POSTGRES_PASSWORD:
     POSTGRES_DB: eda_backend
 
 services:
@@ -19,6 +21,7 @@ services:
       - patroni-master:/var/lib/postgresql
       - backups:/backups
       - backups:/backup # for pg_basebackup by hand
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
       - ./initdb:/docker-entrypoint-initdb.d:ro
     ports:
@@ -32,6 +35,7 @@ services:
       - patroni-replica1:/var/lib/postgresql
       - backups:/backups
       - backups:/backup # for pg_basebackup by hand
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
       - ./initdb:/docker-entrypoint-initdb.d:ro
     ports:
@@ -45,6 +49,7 @@ services:
       - patroni-replica2:/var/lib/postgresql
       - backups:/backups
       - backups:/backup # for pg_basebackup by hand
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
       - ./initdb:/docker-entrypoint-initdb.d:ro
     ports:
@@ -54,6 +59,7 @@ services:
     <<: *howdah
     command: howdah proxy
     volumes:
+      - secrets:/howdah-secrets
       - ./patroni.yml:/etc/howdah/howdah.yml:ro
     ports:
       - 127.0.0.1:5000:5000
@@ -68,3 +74,4 @@ volumes:
   patroni-replica1:
   patroni-replica2:
   backups:
+  secrets:

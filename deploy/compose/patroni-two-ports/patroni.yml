@@ -35,10 +35,10 @@ bootstrap:
   initdb:
     - encoding: UTF8
     - data-checksums
-  # Howdah writes the lines for the members' replication. The local lines are those that Patroni has kept from initdb.
+  # Howdah writes the lines for the members' replication. The local lines had the method `trust`.
   pg_hba:
-    - local all all trust
-    - local replication all trust
+    - local all all md5
+    - local replication all peer
     - host all all 0.0.0.0/0 md5
   # `users`, which Patroni 4 has also dropped, is now in initdb/roles.sql.
 
@@ -47,13 +47,12 @@ postgresql:
   listen: 0.0.0.0:5432
   connect_address: ${NAME}:5432
   data_dir: /var/lib/postgresql/data
+  # The passwords are generated.
   authentication:
     replication:
       username: replicator
-      password: replicator_password
     superuser:
       username: postgres
-      password: postgres_password
 
 tags:
   nofailover: false

@@ -1,6 +1,6 @@
 # Replaces a primary, a standby and a read-only server whose replication, failover and backups were scripts.
 # Ports 5432 to 5434 belong to the three servers, whatever their roles. Port 5000 always routes to the primary.
-# The passwords are examples. Change them before you publish a port on another address.
+# The first start generates the secrets. `docker compose exec proxy cat /howdah-secrets/postgres` prints the superuser's password.
 x-howdah: &howdah
   image: ${HOWDAH_IMAGE:-howdah:15}
   restart: unless-stopped
@@ -9,12 +9,11 @@ x-howdah: &howdah
   dns_opt: ["timeout:1", "attempts:1"] # the lookup of a stopped member must not delay a failover
   networks: [postgresql-network]
   environment: &environment
-    HOWDAH_RAFT_PASSWORD: ${HOWDAH_RAFT_PASSWORD:-replace-this-example-secret}
-    HOWDAH_REPLICATION_PASSWORD: replica123
+    # These come from the file .env, if it has them.
+    HOWDAH_RAFT_PASSWORD:
+    POSTGRES_PASSWORD:
     POSTGRES_USER: admin
-    POSTGRES_PASSWORD: admin123
     POSTGRES_DB: proyecto_db
-    POSTGRES_HOST_AUTH_METHOD: trust # for development; without this line, clients need their passwords
 
 services:
   postgresql-primary:
@@ -24,6 +23,7 @@ services:
     volumes:
       - postgresql-primary-data:/var/lib/postgresql
       - backups:/backups
+      - secrets:/howdah-secrets
       - ./howdah.yml:/etc/howdah/howdah.yml:ro
       - ./initdb:/docker-entrypoint-initdb.d:ro
     ports:
@@ -35,6 +35,7 @@ services:
     volumes:
       - postgresql-standby-data:/var/lib/postgresql
       - backups:/backups
+      - secrets:/howdah-secrets
       - ./howdah.yml:/etc/howdah/howdah.yml:ro
       - ./initdb:/docker-entrypoint-initdb.d:ro
     ports:
@@ -49,6 +50,7 @@ services:
     volumes:
       - postgresql-readonly-data:/var/lib/postgresql
       - backups:/backups
+      - secrets:/howdah-secrets
       - ./howdah.yml:/etc/howdah/howdah.yml:ro
       - ./initdb:/docker-entrypoint-initdb.d:ro
     ports:
@@ -57,6 +59,7 @@ services:
     <<: *howdah
     command: howdah proxy
     volumes:
+      - secrets:/howdah-secrets
       - ./howdah.yml:/etc/howdah/howdah.yml:ro
     ports:
       - 127.0.0.1:5000:5000
@@ -73,3 +76,4 @@ volumes:
   postgresql-standby-data:
   postgresql-readonly-data:
   backups:
+  secrets:

@@ -1,6 +1,7 @@
 #!/bin/bash
 # pooler.sh rw|ro        runs PgBouncer with the certificate of PostgreSQL in this pod, and starts it again if it ends
-# pooler.sh check FILE   fails if PgBouncer refuses the user's parameters in this file
+# pooler.sh check FILE INSTALLED
+#                        fails if PgBouncer refuses the user's parameters in FILE, or logins that it accepts with INSTALLED
 set -u
 umask 077
 password=/run/secrets/howdah/pooler
@@ -18,6 +19,12 @@ refusal() {
 if [ "$1" = check ]; then
   cause=$(sed "1,${marker}d" "$2" | refusal)
   [ -z "$cause" ] || { echo "PgBouncer refuses pooler.parameters ($cause); correct them" >&2 && exit 1; }
+  ignored='^ignore_startup_parameters'
+  if grep -s "$ignored" "$3" | tail -n 1 | grep -q options && ! sed "1,${marker}d" "$2" | grep -q "$ignored"; then
+    echo "nothing was changed: PgBouncer would refuse the logins whose \`options\` it ignores now; if no client sends any, set" \
+      "pooler.parameters.ignore_startup_parameters to extra_float_digits, and otherwise to extra_float_digits,options" >&2
+    exit 1
+  fi
   exit
 fi
 

@@ -87,6 +87,19 @@ s3_credentials:
 {{- end }}
 {{- end }}
 
+{{/* The lines for the clients. Without access to Kubernetes, the installed ones are unknown; the Job then refuses a change. */}}
+{{- define "howdah.hba" -}}
+{{- $installed := dig "data" "cluster.yml" "{}" (lookup "v1" "ConfigMap" .Release.Namespace (include "howdah.name" .)) | fromJson }}
+{{- $kept := dig "settings" "postgresql" "pg_hba" list $installed }}
+{{- range list "hostssl postgres howdah_pooler all scram-sha-256" "host all howdah_pooler all reject" }}
+  {{- if eq (first $kept | toString) . }}{{ $kept = rest $kept }}{{ end }}
+{{- end }}
+{{- $release := dig "data" "release.json" "{}" (lookup "v1" "ConfigMap" .Release.Namespace (include "howdah.name" .)) | fromJson }}
+{{- $remoteLogin := "host all postgres all reject" }}
+{{- if and (eq (first $kept | toString) $remoteLogin) (eq (toString .Values.superuser.remoteLogin) "false") }}{{ $kept = rest $kept }}{{ end }}
+{{- .Values.settings.postgresql.pg_hba | default $release.hba | default $kept | default (list "local all all trust" "hostssl all all all scram-sha-256") | toJson }}
+{{- end }}
+
 {{- define "howdah.settings" -}}
 {{- $settings := deepCopy .Values.settings }}
 {{- with .Values.backup }}
@@ -115,7 +128,7 @@ s3_credentials:
 {{- $own := list "host all howdah_pooler all reject" }}
 {{- if .Values.pooler.enabled }}{{ $own = prepend $own "hostssl postgres howdah_pooler all scram-sha-256" }}{{ end }}
 {{- if eq (toString .Values.superuser.remoteLogin) "false" }}{{ $own = append $own "host all postgres all reject" }}{{ end }}
-{{- $_ := set $settings.postgresql "pg_hba" (concat $own $settings.postgresql.pg_hba) }}
+{{- $_ := set $settings.postgresql "pg_hba" (concat $own (include "howdah.hba" . | fromJsonArray)) }}
 {{- toJson $settings }}
 {{- end }}
 
@@ -207,6 +220,8 @@ s3_credentials:
   "volumes" $volumes
   "requires_nodes" (hasKey (include "howdah.spread" . | fromYamlArray | first) "minDomains")
   "hibernates" .Values.hibernate
+  "hba" (include "howdah.hba" . | fromJsonArray)
+  "omits_hba" (empty .Values.settings.postgresql.pg_hba)
   "postgres" (.Values.postgres | default dict)
   "secrets" $generated
   "passwords" $passwords
@@ -241,7 +256,7 @@ pooler-{{ .pools }}.ini: |
   auth_file = /run/postgresql/pooler-{{ .pools }}.users
   auth_user = howdah_pooler
   auth_dbname = postgres
-  client_tls_sslmode = {{ if regexMatch "(?m)^\\s*host(nossl)?\\s" (join "\n" $.Values.settings.postgresql.pg_hba) }}prefer{{ else }}require{{ end }}
+  client_tls_sslmode = {{ if regexMatch "(?m)^\\s*host(nossl)?\\s" (include "howdah.hba" $ | fromJsonArray | join "\n") }}prefer{{ else }}require{{ end }}
   client_tls_cert_file = {{ $files.ssl_cert_file }}
   client_tls_key_file = {{ $files.ssl_key_file }}
   {{- if $parameters.ssl_cert_file }}
@@ -254,7 +269,9 @@ pooler-{{ .pools }}.ini: |
   ; While there is no primary, the proxy holds a connection for up to 30 s.
   server_connect_timeout = 35
   server_login_retry = 1
-  ignore_startup_parameters = extra_float_digits,options
+  ignore_startup_parameters = extra_float_digits
+  ; Without this, the next client of a session would get what another one has set.
+  server_reset_query_always = 1
   log_connections = 0
   log_disconnections = 0
   ; pooler.parameters

@@ -102,6 +102,8 @@ config.linkerd.io/opaque-ports: "5000,5001,5002,5432,6432,6433,7432,8432"
 {{- $files := dict "howdah.yml" (include "howdah.podConfig" $) }}
 {{- if $isServer }}{{ $files = merge $files (include "howdah.poolerFiles" $ | fromYaml) }}{{ end }}
 {{- $annotations := dict "howdah/revision" $revision "kubectl.kubernetes.io/default-container" "postgres" }}
+{{- /* While its StatefulSet is replaced, a pod has no owner, and Argo CD would delete it. */}}
+{{- $_ := merge $annotations (dict "argocd.argoproj.io/sync-options" "Prune=false" "argocd.argoproj.io/compare-options" "IgnoreExtraneous") }}
 {{- range $name, $text := $files }}{{ $_ := set $annotations (print "howdah/" $name) $text }}{{ end -}}
 metadata:
   labels: {{ merge (include "howdah.selector" $ | fromYaml) (dict "app.kubernetes.io/component" $component) $v.podLabels | toJson }}

@@ -17,7 +17,7 @@ annotations:
 case $(howdah --version) in *" 0."[1-5].*)
   echo "this chart needs an image with Howdah 0.6.0 or later; set the value image" >&2; exit 1
 esac
-[ "$0" != prepare ] || [ ! -e /values/new/pooler.sh ] || bash /values/new/pooler.sh check /values/new/pooler-rw.ini || exit
+[ "$0" != prepare ] || [ ! -e /values/new/pooler.sh ] || bash /values/new/pooler.sh check /values/{new,installed}/pooler-rw.ini || exit
 exec howdah chart "$0" /values/new /values/installed
 {{- end }}
 
@@ -53,12 +53,14 @@ rules:
     verbs: [get, patch]
     resourceNames: {{ append (keys $release.secrets | sortAlpha) $release.ca_secret | toJson }}
   - { apiGroups: [""], resources: [secrets], verbs: [get], resourceNames: [{{ quote $release.raft_secret }}] }
-  - { apiGroups: [""], resources: [pods], verbs: [get], resourceNames: {{ include "howdah.possiblePods" . }} }
-  # For larger volumes. The pods remain.
+  - { apiGroups: [""], resources: [pods], verbs: [get, patch], resourceNames: {{ include "howdah.possiblePods" . }} }
+  # For larger volumes. The pods and the claims remain, and get annotations that keep Argo CD from deleting them.
   - { apiGroups: [apps], resources: [statefulsets], verbs: [get, delete], resourceNames: {{ include "howdah.statefulSets" . }} }
   {{- $claims := list }}
-  {{- range $release.volumes }}{{ $claims = concat $claims .claims }}{{ end }}
-  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get], resourceNames: {{ toJson $claims }} }
+  {{- range $volume := $release.volumes }}
+    {{- range until 50 }}{{ $claims = append $claims (printf "%s-%s-%d" $volume.name $volume.stateful_set (add1 .)) }}{{ end }}
+  {{- end }}
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, patch], resourceNames: {{ toJson $claims }} }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -119,6 +121,8 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   {{- include "howdah.metadata" (list $ (printf "-update-%s" (toJson (list $.Values $.Chart.Version $.Release.Revision) | sha256sum | trunc 6))) | nindent 2 }}
+  # After a return to earlier values, their Job can still exist, and be complete.
+  annotations: { argocd.argoproj.io/sync-options: "Force=true,Replace=true" }
 spec:
   template:
     metadata:

@@ -128,12 +128,23 @@
       {{- fail (printf "%s.size is less than initialSize; a volume cannot shrink" $it.value) }}
     {{- end }}
     {{- $sizes := list }}
-    {{- with $template | default $claim }}{{ $sizes = append $sizes .spec.resources.requests.storage }}{{ end }}
-    {{- /* A size that the storage class has refused can be taken back. */}}
-    {{- range $installedVolumes }}
-      {{- if and $claim (eq .stateful_set $set) (eq .name $volume) (eq (include "howdah.bytes" .size) (include "howdah.bytes" $claim.spec.resources.requests.storage)) }}
-        {{- $sizes = append $sizes .size }}
+    {{- with $template }}{{ $sizes = append $sizes .spec.resources.requests.storage }}{{ end }}
+    {{- /* A size can be taken back unless each volume has got it. */}}
+    {{- $asked := list }}
+    {{- if not $template }}{{ with $claim }}{{ $asked = append $asked .spec.resources.requests.storage }}{{ end }}{{ end }}
+    {{- range $installedVolumes }}{{ if and (eq .stateful_set $set) (eq .name $volume) }}{{ $asked = append $asked .size }}{{ end }}{{ end }}
+    {{- range $least := $claim | empty | ternary list $asked }}
+      {{- range until (empty $suffix | ternary (int $v.instances) 1) }}
+        {{- with lookup "v1" "PersistentVolumeClaim" $namespace (printf "%s-%s-%d" $volume $set (add1 .)) }}
+          {{- range list .spec.resources.requests.storage (dig "status" "capacity" "storage" "0" .) }}
+            {{- if lt (include "howdah.bytes" . | int64) (include "howdah.bytes" $least | int64) }}{{ $least = . }}{{ end }}
+          {{- end }}
+        {{- end }}
       {{- end }}
+      {{- $sizes = append $sizes $least }}
+    {{- end }}
+    {{- if and $template $claim (not (dig "status" "capacity" "" $claim)) (lt $bytes (include "howdah.bytes" (first $sizes) | int64)) }}
+      {{- fail (printf "%s.size: Kubernetes cannot change a claim that has never got a volume; run `helm uninstall`, delete the pending claims, and install again" $it.value) }}
     {{- end }}
     {{- range $sizes }}
       {{- if lt $bytes (include "howdah.bytes" . | int64) }}

@@ -17,8 +17,7 @@ const ISOLATE: &str = r#"sed -i -e "s/127.0.0.1:/$HOST:/; s/172.20.0.0.16/10.79.
 /// A stop may interrupt writes for this much longer than a switchover.
 const MARGIN: Duration = Duration::from_secs(1);
 
-/// In place of a login: the superuser, with the password that the containers generate.
-const GENERATED: &str = "";
+const SUPERUSER: &str = "user=postgres";
 
 struct Deployment {
     docker: Docker,
@@ -38,15 +37,10 @@ impl Deployment {
         ))?;
         docker.run("compose up -d")?;
         docker.healthy(4).await?;
-        let login = match login {
-            GENERATED => format!(
-                "user=postgres password={}",
-                docker.run("compose exec -T proxy cat /howdah-secrets/postgres")?
-            ),
-            _ => login.to_owned(),
-        };
+        let password = docker.run("compose exec -T proxy cat /howdah-secrets/postgres")?;
         let client: Config =
-            format!("host={} port=5000 {login}", docker.variables["HOST"]).parse()?;
+            format!("host={} port=5000 {login} password={password}", docker.variables["HOST"])
+                .parse()?;
         session(&client).await?.batch_execute("CREATE TABLE t (id bigint)").await?;
         Ok(Self { docker, client })
     }
@@ -131,7 +125,7 @@ impl Deployment {
 // tier: gate deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn the_short_file_survives_a_killed_leader_and_a_failure_of_dns() -> Result<()> {
-    let Some(it) = Deployment::up(".", GENERATED).await? else {
+    let Some(it) = Deployment::up(".", SUPERUSER).await? else {
         return Ok(());
     };
     let docker = &it.docker;
@@ -188,8 +182,9 @@ async fn further_files_add_a_second_store_and_pgbouncer() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn patroni_with_two_ports() -> Result<()> {
-    let login = "user=postgres password=postgres_password dbname=eda_backend";
+    let login = "user=postgres dbname=eda_backend";
     let Some(it) = Deployment::up("patroni-two-ports", login).await? else { return Ok(()) };
+    session(&it.client).await?.batch_execute("ALTER ROLE admin PASSWORD 'admin'").await?;
     for (line, part) in [
         ("curl -fs http://$HOST:8008/cluster | jq '.members[].name'", "patroni-replica2"),
         (
@@ -220,7 +215,7 @@ async fn patroni_with_two_ports() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn patroni_with_one_port() -> Result<()> {
-    let login = "user=admin password=secret dbname=postgres";
+    let login = "user=admin dbname=postgres";
     let Some(it) = Deployment::up("patroni-one-port", login).await? else { return Ok(()) };
     let psql = |member, sql| {
         format!("docker exec $P-patroni-{member} psql -U admin -d postgres -c '{sql}'")
@@ -236,11 +231,14 @@ async fn patroni_with_one_port() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_with_a_standby_and_a_read_only_server() -> Result<()> {
-    let login = "user=admin password=admin123 dbname=proyecto_db";
+    let login = "user=admin dbname=proyecto_db";
     let Some(it) = Deployment::up("primary-standby", login).await? else { return Ok(()) };
     let sql = "SELECT count(*), pg_is_in_recovery(), current_setting('wal_keep_size') FROM proyecto.usuarios";
     for (port, row) in [(5432, "5|f|512MB"), (5433, "5|t|512MB"), (5434, "5|t|512MB")] {
-        it.docker.expect(&format!("psql -h $HOST -p {port} '{login}' -Atc \"{sql}\""), row)?;
+        let psql = format!("psql -w -h $HOST -p {port} '{login}' -Atc \"{sql}\"");
+        it.docker.expect(&format!("{psql} 2>&1 || true"), "no password supplied")?;
+        let password = "PGPASSWORD=$(compose exec -T proxy cat /howdah-secrets/postgres)";
+        it.docker.expect(&format!("{password} {psql}"), row)?;
     }
     it.has_backup("postgresql-primary").await?;
     it.failover_test("postgresql-primary").await?;
@@ -258,7 +256,7 @@ async fn major_upgrade() -> Result<()> {
     let Some(mut docker) = Docker::new("compose-major")? else { return Ok(()) };
     docker.system("upgrade \"$PROGRAM\"")?;
     docker.use_image("howdah-test:15");
-    let mut it = Deployment::start(docker, ".", GENERATED).await?;
+    let mut it = Deployment::start(docker, ".", SUPERUSER).await?;
     let words = "CREATE EXTENSION pg_trgm; CREATE TABLE words AS SELECT md5(g::text) FROM generate_series(1, 9999) g;
         CREATE INDEX ON words USING gin (md5 gin_trgm_ops)";
     session(&it.client).await?.batch_execute(words).await?;

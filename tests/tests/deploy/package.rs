@@ -56,7 +56,7 @@ async fn the_deb_is_installed_upgraded_under_load_and_removed() -> Result<()> {
     net.enter(Net::CLIENTS)?;
     shell.prelude += SSH;
     let result = async {
-        install(&mut shell)?;
+        install(&mut shell).await?;
         let rows = upgrade_under_load(&shell)?;
         application_machine(&shell, &system, &net).await?;
         remove(&shell, &rows)
@@ -69,7 +69,7 @@ async fn the_deb_is_installed_upgraded_under_load_and_removed() -> Result<()> {
     shell.passed()
 }
 
-fn install(shell: &mut Shell) -> Result<()> {
+async fn install(shell: &mut Shell) -> Result<()> {
     shell
         .expect("install_package 1/*.deb; on 1 'systemctl is-active howdah || true'", "inactive")?;
     shell.run(
@@ -103,6 +103,11 @@ fn install(shell: &mut Shell) -> Result<()> {
         "for _ in $(seq 100); do {howdah} member replace n3 --dry-run && break; sleep 0.5; done"
     ))?;
     shell.expect(&format!("{howdah} member replace n3 --install"), "n3 is installed and ready")?;
+    // It has lost only its keys.
+    shell.run("on 3 'systemctl stop howdah; rm -r /etc/howdah/tls'")?;
+    shell
+        .eventually(&format!("{howdah} member replace n3 --install"), "n3 is installed and ready")
+        .await?;
     shell.run("everywhere 'howdah ready && systemctl reload howdah'")?;
     shell.run(r#"on 1 "runuser -u postgres -- psql -c \"CREATE ROLE app LOGIN PASSWORD 'for-tests'\" -c 'CREATE DATABASE app OWNER app'""#)?;
     for user in ["root", "postgres"] {
@@ -117,7 +122,7 @@ fn install(shell: &mut Shell) -> Result<()> {
     shell.run("psql \"$DSN\" -c 'CREATE TABLE t (id int)'").map(drop)
 }
 
-/// Follows docs/applications.md and docs/pgbouncer.md, with the commands and the file that these pages print.
+/// Follows docs/applications.md and docs/pgbouncer.md, with the commands that these pages print.
 async fn application_machine(shell: &Shell, system: &str, net: &Net) -> Result<()> {
     let name = net.name(4);
     let boot = async || {
@@ -130,11 +135,9 @@ async fn application_machine(shell: &Shell, system: &str, net: &Net) -> Result<(
     let dsn = shell.run(
         r#"steps() { sed -n "/^#* $2/,/^#* $3/p" "$CHECKOUT/docs/$1"; }
         on 4 'cat >/tmp/howdah.deb; apt-get install -y /tmp/howdah.deb' <2/*.deb
-        howdah pki issue viewer app --dir main/pki; tar -cC main/pki app | on 4 'tar -xC /root'
-        steps applications.md 'Set up the proxy' Other >proxy.md
-        on 4 "cd /root; $(sed -n 's/^   # install/install/p' proxy.md)"
-        sed -n '/```yaml/,/```$/s/^   \([a-z]\)/\1/p' proxy.md | sed -E 's/10\.0\.0\.(.)/10.77.\1.2/g' | on 4 'cat >/etc/howdah/howdah.yml'
-        on 4 "$(sed -n '/# install/d; s/^   # //p' proxy.md)"
+        install=$(steps applications.md 'Set up the proxy' Other | sed -n 's/^\$ //p' | sed s/10.0.1.5/10.77.4.2/)
+        export HOWDAH_KEYS=main/admin HOWDAH_ENDPOINT=10.77.1.2:7432 PATH=$PWD:$PATH
+        $install; $install | tail -n 1 | grep -q 'port=5000 .*clients-ca.crt'
         on 4 'echo \"app\" \"for-tests\" >/etc/pgbouncer/userlist.txt'
         on 4 "$(steps pgbouncer.md 'Set up$' 'A sidecar' | sed -n 's/^   # //p')""#,
     )?;
@@ -151,6 +154,12 @@ async fn application_machine(shell: &Shell, system: &str, net: &Net) -> Result<(
     );
     shell.run(&line)?;
     shell.expect("on 4 'journalctl -u howdah-proxy'", "paused PgBouncer")?;
+    shell.expect("on 1 'howdah list'", "Proxy app at 10.77.4.2: reaches each server")?;
+    // No attempt to connect is refused while the service restarts.
+    shell.run(
+        r#"on 4 '(systemctl restart howdah-proxy; touch /root/restarted) &
+        until [ -e /root/restarted ]; do bash -c ": </dev/tcp/127.0.0.1/5000"; sleep 0.005; done'"#,
+    )?;
     shell.run("on 4 sync")?;
     drop(machine);
     let _machine = boot().await?;

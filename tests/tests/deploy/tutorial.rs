@@ -165,13 +165,8 @@ async fn repair(shell: &Shell, application: &SystemdMachine) -> Result<()> {
         "scp postgresql-howdah_*.deb 10.0.0.3:/tmp/howdah.deb; ssh 10.0.0.3 apt-get install -y /tmp/howdah.deb
          howdah member replace n3=10.0.0.3 --install",
     )?;
-    until("howdah doctor", "`howdah restart --agents`, which begins a new archive").await?;
-    run(
-        shell,
-        application,
-        "for n in 1 2 3; do ssh 10.0.0.$n sed -i s/backups$/backups2/ /etc/howdah/howdah.yml; done
-         howdah restart --agents --yes",
-    )?;
+    until("howdah doctor", "with another destination, which begins a new archive").await?;
+    run(shell, application, "howdah backup enable /var/lib/howdah/backups2 --host n3 --yes")?;
     until("howdah backup list", "Recoverable: since").await?;
     let output = run(shell, application, "howdah edit-config --yes -s postgresql.pg_hba=")?;
     ensure!(output.contains("no line is left"), "{output}");

@@ -38,6 +38,10 @@ pub struct Release {
     /// Empty if the members may not enlarge them.
     pub volumes: Vec<Volume>,
     pub hibernates: bool,
+    /// The lines of `pg_hba` without the chart's own. Version 0.6.0 of the chart does not name them.
+    pub hba: Option<Vec<String>>,
+    /// The values have no lines.
+    pub omits_hba: bool,
     pub postgres: WantedVersion,
     /// The Secrets that get a generated password.
     pub secrets: BTreeMap<String, Option<Login>>,

@@ -2,6 +2,7 @@
 //!
 //! A Job's directory has the new values as `howdah.yml`, as `cluster.yml` for `howdah apply`, and as `release.json`.
 
+mod access;
 mod in_pod;
 mod update;
 
@@ -94,7 +95,8 @@ pub(super) async fn run(global: &Global, args: &ChartArgs) -> Result<u8, Failure
         }
         Step::Prepare => {
             let job = Job::new(global, &args.dir, release).await?;
-            Box::pin(job.prepare(read(&args.installed)?)).await?;
+            let installed = read(&args.installed)?;
+            Box::pin(job.prepare(&args.installed, installed)).await?;
             let done = volumes::discard_smaller_templates(&job.release).await?;
             done.iter().try_for_each(|line| report(line))?;
         }
@@ -144,12 +146,24 @@ impl Job {
         Ok(Self { release, config, desired, global, endpoints, _keys: keys })
     }
 
+    fn check_access(&self, installed: Option<access::Installed>) -> Result<(), Failure> {
+        let source = access::own_address();
+        let refusals = access::refusals(&self.release, &self.config, installed.as_ref(), source);
+        if refusals.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::Refused(format!("nothing was changed: {}", refusals.join("\n"))))
+    }
+
     /// A cluster that is down must accept new values, which may be its repair.
-    async fn prepare(&self, installed: Option<Release>) -> Result<(), Failure> {
-        let Some(installed) = installed else { return Ok(()) };
+    async fn prepare(&self, dir: &Path, installed: Option<Release>) -> Result<(), Failure> {
+        let Some(installed) = installed else { return self.check_access(None) };
         let reached = client::reach(&self.endpoints).await.ok();
         let status =
             reached.map(|reached| reached.status).filter(|report| report.voters.has_quorum);
+        let level = status.as_ref().map(|status| status.feature_level);
+        let before = access::Installed::read(dir, &installed, level);
+        self.check_access(Some(before.map_err(Failure::io(dir.display()))?))?;
         // The pods are replaced one by one, and a new one would leave its PostgreSQL stopped.
         if status.as_ref().is_some_and(client::is_too_old) {
             let text = "nothing was changed: the members are older than 0.6.0; upgrade to that version of the chart and \

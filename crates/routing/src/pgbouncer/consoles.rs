@@ -51,7 +51,7 @@ impl Consoles {
         self.host.starts_with('/')
     }
 
-    async fn open(&self) -> Result<Console, SessionError> {
+    pub async fn open(&self) -> Result<Console, SessionError> {
         let role = &self.config.role;
         let password = role.password.as_ref().map(|password| password.reveal());
         Console::open(&self.host, self.port, &role.username, password, RESPONSE_LIMIT).await

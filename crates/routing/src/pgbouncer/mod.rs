@@ -5,6 +5,7 @@
 //! also resumed at the start, because a process that died may have left it paused.
 
 mod consoles;
+pub mod version;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

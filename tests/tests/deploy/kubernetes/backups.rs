@@ -78,6 +78,8 @@ pub(super) async fn backups(shell: &Shell) -> Result<()> {
     has_rows(&it, "{1,2}").await?;
     it.run(&format!("howdah restore --at '{third}' --from {manual} --yes"))?;
     has_rows(&it, "{1,2,3}").await?;
+    it.run("sql rw 'DROP TABLE t'; howdah restore --database linkdb --table t")?;
+    has_rows(&it, "{1,2,3}").await?;
 
     it.run(
         "howdah backup key | kubectl create secret generic backup-key --from-file key=/dev/stdin",

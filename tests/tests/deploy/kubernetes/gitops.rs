@@ -81,10 +81,24 @@ pub(super) async fn larger_volumes(shell: &Shell) -> Result<()> {
     ))?;
     it.planned("larger volumes with Helm", "change --set storage.size=20Gi; grow 20Gi").await?;
     it.expect("! change --set storage.size=15Gi", "cannot shrink from 20Gi")?;
+    let refuse = r#"change --set storage.size=2000Gi
+        for claim in pvc/data-big-{1,2,3}; do
+            kubectl wait $claim --for "jsonpath={.spec.resources.requests.storage}=2000Gi" --timeout 60s
+            kubectl patch $claim --subresource status -p '{"status": {"allocatedResourceStatuses": {"storage": "ControllerResizeInfeasible"}}}'
+        done"#;
+    it.run(refuse)?;
+    it.planned(
+        "a size that was never granted is lowered",
+        "change --set storage.size=25Gi; grow 25Gi",
+    )
+    .await?;
     let with_hooks = "render --set storage.size=30Gi -s templates/jobs.yaml | kubectl apply -f -
         kubectl wait job -l app.kubernetes.io/instance=big --for condition=Complete --timeout 60s
         render --set storage.size=30Gi --no-hooks | kubectl apply -f - 2>&1; grow 30Gi";
     it.planned("larger volumes as with Argo CD", with_hooks).await?;
+    let kept = r#"kubectl get pod/big-{1,2,3} pvc/data-big-{1,2,3} -o json |
+        jq '[.items[].metadata.annotations["argocd.argoproj.io/sync-options"] | select(contains("Prune=false"))] | length'"#;
+    it.expect(kept, "6")?;
     let without =
         "render --set storage.size=40Gi,storage.initialSize=30Gi | kubectl apply -f -; grow 40Gi";
     it.planned("larger volumes with kubectl apply", without).await?;

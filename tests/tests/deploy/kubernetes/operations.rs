@@ -18,6 +18,10 @@ pub(super) async fn install(shell: &Shell) -> Result<Release> {
         r#"secret pg-ca ca.crt >ca.crt; (umask 077; secret pg-app pgpass | sed s/pg-rw/pg-r.db.svc/ >pgpass)
         psql "host=pg-r.db.svc hostaddr=$(address pg-r) user=app passfile=pgpass sslmode=verify-full sslrootcert=ca.crt" -wc ''"#,
     )?;
+    it.expect(
+        r#"! psql "host=$(address pg-rw) user=app sslmode=disable" -wc '' 2>&1"#,
+        "no encryption",
+    )?;
     it.expect("howdah psql -- -Atc 'SELECT current_user'", "postgres")?;
     let rights = r#"for right in "patch pod/pg-1" "patch pod/other" "delete pod/other" "get secret/pg-superuser"; do
         kubectl auth can-i --as system:serviceaccount:db:pg $right || true; done | xargs"#;

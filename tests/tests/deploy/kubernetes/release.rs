@@ -90,7 +90,7 @@ impl Release {
 
     pub fn client(&self, service: &str) -> Result<Config> {
         let login = format!(
-            "echo host=$(address {service}) user=app password=$(secret $NAME-app password)"
+            "echo host=$(address {service}) user=app password=$(secret $NAME-app password) sslmode=require channel_binding=disable"
         );
         let mut config: Config = self.run(&login)?.parse()?;
         config.connect_timeout(SILENCE_LIMIT).tcp_user_timeout(SILENCE_LIMIT);

@@ -79,11 +79,19 @@ fn install_release(shell: &Shell, version: &str, commit: &str) -> Result<Release
 
 pub(super) async fn from_previous_release(shell: &Shell) -> Result<()> {
     let it = install_release(shell, "0.6.0", "99c4a3ad")?;
-    it.planned("the chart alone", "upgrade").await?;
+    let ignored = "pooler.parameters.ignore_startup_parameters";
+    it.expect("! change", ignored)?;
+    it.planned("the chart alone", &format!("upgrade --set {ignored}=extra_float_digits")).await?;
     let line = "upgrade --set image=howdah-test:17,primaryUpdateStrategy=standbysFirst";
     it.planned("an upgrade from 0.6.0", line).await?;
     it.expect("pods howdah/version | wc -l", "3")?;
-    it.expect("sql pooler-rw 'SELECT 1'", "1")?;
+    // The release keeps its lines, which admit clients without TLS.
+    for service in ["rw", "pooler-rw"] {
+        let login = format!(
+            "host=$(address $NAME-{service}) user=app password=$(secret $NAME-app password)"
+        );
+        it.expect(&format!("psql \"{login} sslmode=disable\" -XAtc 'SELECT 1'"), "1")?;
+    }
     it.uninstall()
 }
 
@@ -91,8 +99,9 @@ pub(super) async fn from_previous_release(shell: &Shell) -> Result<()> {
 pub(super) async fn from_older_release(shell: &Shell) -> Result<()> {
     let it = install_release(shell, "0.5.0", "bceb48d0")?;
     it.expect("! change", "0.6.0 or later")?;
-    it.expect("! change --set image=howdah-test:17", "older than 0.6.0")?;
-    it.run("sql rw 'INSERT INTO t VALUES (1)'; change --set image=howdah-test:17,hibernate=true")?;
+    let new = "image=howdah-test:17,pooler.parameters.ignore_startup_parameters=extra_float_digits";
+    it.expect(&format!("! change --set {new}"), "older than 0.6.0")?;
+    it.run(&format!("sql rw 'INSERT INTO t VALUES (1)'; change --set {new},hibernate=true"))?;
     it.eventually("kubectl get statefulset $NAME -o jsonpath='{.status.replicas}'", "0").await?;
     it.run("upgrade --set hibernate=false")?;
     it.eventually("sql pooler-rw 'SELECT count(*) FROM t'", "1").await?;

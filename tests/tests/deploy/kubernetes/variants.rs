@@ -24,6 +24,8 @@ pub(super) async fn witness(shell: &Shell) -> Result<()> {
         .await?;
     it.expect("kubectl exec two-2 -- readlink /var/lib/postgresql/data/pg_wal", "postgresql-wal")?;
     it.eventually("howdah backup list -o json | jq '.backups[].type'", "full").await?;
+    let state = "SELECT current_setting('app.tenant', true) IS DISTINCT FROM 'a'";
+    it.expect(&format!("sql pooler-rw \"SET app.tenant = 'a'\"; sql pooler-rw \"{state}\""), "t")?;
     let pooled =
         ProxyClients::with_configs([it.client("two-pooler-rw")?], Duration::from_millis(50));
     it.planned("switchover", "howdah switchover --yes").await?;
