@@ -23,7 +23,7 @@ fn names(names: &[&str]) -> BTreeSet<MemberName> {
 fn change_of_ttl(it: &Situation, ttl_ms: u64) -> ChangeSettings {
     let settings = Settings { ttl_ms, ..it.state.settings.clone() };
     let (seen, keys, by) = (it.state.settings_history.version(), "ttl".into(), "ann".into());
-    ChangeSettings { seen, settings, keys, by, at: it.wall }
+    ChangeSettings { seen, settings, keys, by, at: it.wall, is_of_data: false }
 }
 
 fn begin(it: &mut Situation, changes: Changes) {
@@ -143,4 +143,15 @@ fn removals_are_checked_together_and_with_the_new_settings() {
     it.silence("n3", 60_000);
     let no_majority = MembershipRefusal::NoMajorityAfter { reachable: 0, voters: 1 };
     assert_eq!(obstacle(&it, 0, &["n1", "n2"], false), Some(no_majority));
+}
+
+#[test]
+fn a_cluster_that_is_strict_by_default_can_shrink_to_one_server() {
+    let mut it = Situation::healthy();
+    it.synchronize();
+    it.state.settings.synchronous_mode = Mode::Quorum;
+    it.state.settings.not_strict = howdah_core::cluster::settings::NotStrict::Unset;
+    assert!(it.state.is_strict());
+    let changes = Changes { removed: names(&["n2", "n3"]), ..Changes::default() };
+    assert!(first_unmet(&it.view().checks_without(&changes, None)).is_none());
 }

@@ -19,7 +19,8 @@ fn advance(cluster: &mut Situation, change: C) -> S {
 
 fn replicating() -> Situation {
     let mut cluster = Situation::healthy();
-    advance(&mut cluster, C::Begin { id: 1, excluded_extensions: Default::default() });
+    let (excluded_extensions, excluded_objects) = Default::default();
+    advance(&mut cluster, C::Begin { id: 1, excluded_extensions, excluded_objects });
     advance(&mut cluster, C::Prepared);
     cluster
 }

@@ -1,17 +1,20 @@
 //! The tables and sequences of a database. Each name is qualified and quoted, and the same on both servers.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 
 use howdah_pgdata::session::literal;
 
-use crate::side::{Result, Side};
+use crate::side::{Result, Side, error, some_of};
 
-/// The user's relations, as `c`. Unlike `quote_ident`, the name does not depend on the keywords of a version.
+/// The user's relations, as `c`, without the excluded ones. Unlike `quote_ident`, the name does not depend on the keywords of a version.
 pub(crate) const RELATIONS: &str = r#"(SELECT c.*, format('"%s"."%s"', replace(nspname, '"', '""'), replace(relname, '"', '""')) AS name,
         (SELECT extname FROM pg_depend JOIN pg_extension e ON e.oid = refobjid WHERE deptype = 'e' AND refclassid = e.tableoid
             AND (classid, objid) = ('pg_class'::regclass, c.oid)) AS extension
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-    WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'howdah_migration') AND relpersistence <> 't') c"#;
+    WHERE nspname !~ '^pg_' AND nspname NOT IN ('information_schema', 'howdah_migration') AND relpersistence <> 't'
+        AND n.oid <> ALL ((SELECT current_setting('howdah_migration.schemas'))::oid[])
+        AND c.oid NOT IN (SELECT unnest(current_setting('howdah_migration.relations')::oid[]))) c"#;
 
 /// A generated column is not replicated, so it cannot identify a row.
 const TABLES: &str = "SELECT name, relkind = 'p', pg_table_size(oid), \
@@ -22,7 +25,10 @@ const TABLES: &str = "SELECT name, relkind = 'p', pg_table_size(oid), \
         WHEN EXISTS (SELECT FROM pg_index i WHERE indrelid = c.oid AND indisvalid AND indimmediate \
             AND (indisreplident AND relreplident = 'i' OR indisprimary AND relreplident IN ('d', 'f')) \
             AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> '')) THEN 'key' \
-        WHEN relreplident = 'f' THEN 'row' ELSE 'none' END";
+        WHEN relreplident = 'f' THEN 'row' ELSE 'none' END, \
+    EXISTS (SELECT FROM pg_index JOIN pg_depend ON (classid, objid) = ('pg_class'::regclass, indexrelid) \
+        JOIN pg_proc p ON (refclassid, refobjid) = (p.tableoid, p.oid) JOIN pg_language l ON l.oid = prolang \
+        WHERE indrelid = c.oid AND lanname = 'sql')";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
@@ -41,6 +47,8 @@ pub(crate) struct Table {
     /// Those that are not generated, separated by commas.
     pub columns: String,
     pub identity: Identity,
+    /// An index calls a function that the planner reads for each query.
+    pub inlines: bool,
 }
 
 impl Table {
@@ -91,6 +99,7 @@ pub(crate) async fn tables(side: &Side) -> Result<Vec<Table>> {
             bytes,
             columns,
             identity,
+            inlines: row.flag(5, "its indexes")?,
         });
     }
     Ok(tables)
@@ -120,6 +129,19 @@ pub(crate) async fn sequences(side: &Side, excluded: &BTreeSet<String>) -> Resul
         .await?;
     names.extend(of_extensions(side, 'S', excluded).await?.into_iter().map(|(name, _)| name));
     Ok(names)
+}
+
+/// Fails if a table or a sequence differs.
+pub(crate) async fn unchanged_structure(source: &Side, target: &Side) -> Result<()> {
+    let differences = differences(source, target).await?;
+    if differences.is_empty() { Ok(()) } else { Err(error(schema_has_changed(differences))) }
+}
+
+pub(crate) fn schema_has_changed(differences: impl IntoIterator<Item: Display>) -> String {
+    format!(
+        "the schema has changed: {}; make the same change here, and repeat the first `howdah migrate`",
+        some_of(differences)
+    )
 }
 
 /// The tables and sequences that only one side has, or that have other columns there.

@@ -1,193 +1,186 @@
-//! The pause: closes the source, copies what is not replicated, and opens the database here.
+//! The pause and its rehearsal: closes the source, copies what is not replicated, compares both sides, and opens the database here.
 
-use howdah_core::cluster::migration::Migration;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use howdah_core::cluster::migration::{Migration, MigrationStage};
+use howdah_core::message::duration;
 use howdah_pgdata::failpoint;
 use howdah_pgdata::session::{identifier, literal};
+use howdah_postgres::provision::MIGRATION_MARK;
+use tokio::time::{Instant, timeout};
 
-use crate::catalog::{self, RELATIONS, Table, sql_array};
-use crate::compare::unchanged_structure;
+use crate::catalog::{RELATIONS, schema_has_changed, unchanged_structure};
+use crate::environment::{Environment, take_back};
+use crate::facts::Fact;
 use crate::fence::{self, TABLES_IN_TRANSACTION};
+use crate::first_copy::UNBUILT;
 use crate::job::Job;
-use crate::schema;
-use crate::side::{Result, Side, error};
-use crate::subscription::{catch_up, empty};
+use crate::rest::Rest;
+use crate::roles::Roles;
+use crate::side::{Result, Side, error, some_of};
+use crate::{database, schema};
 
-/// What only the pause can copy.
-pub(crate) struct Rest {
-    pub tables: Vec<Table>,
-    /// The tables of extensions, each with the condition for the user's rows.
-    pub of_extensions: Vec<(String, String)>,
-    pub sequences: Vec<String>,
-    pub large_objects: u64,
-    pub large_object_bytes: u64,
-}
+// A rehearsal cannot close the source or open the database. These take this long, as measured with `make long RUN=migration`.
+const FENCES: Duration = Duration::from_millis(150);
+const FENCES_OF_TABLE: Duration = Duration::from_micros(400);
+pub(crate) const REMEDY_FOR_PAUSE: &str = "give large tables a key, and repeat the first `howdah migrate`, or permit more with --max-pause";
 
 /// What the pause needs, with the sessions open.
 pub(crate) struct Prepared {
-    pub source: Side,
+    source: Side,
     target: Side,
     rest: Rest,
-    /// They read a table that is still empty.
-    late_views: Vec<String>,
+    /// What the source had when the roles and settings were last copied.
+    roles: Roles,
+    properties: BTreeSet<(String, String)>,
 }
 
-impl Rest {
-    pub async fn of(
-        job: &Job,
-        source: &Side,
-        is_replicated: impl Fn(&Table) -> bool,
-    ) -> Result<Self> {
-        let mut tables = catalog::tables(source).await?;
-        tables.retain(|table| !table.is_partitioned && !is_replicated(table));
-        let large_objects = source.value("SELECT count(*) FROM pg_largeobject_metadata").await?;
-        Ok(Self {
-            tables,
-            of_extensions: catalog::of_extensions(source, 'r', &job.excluded_extensions).await?,
-            sequences: catalog::sequences(source, &job.excluded_extensions).await?,
-            large_objects,
-            large_object_bytes: source
-                .value(&format!(
-                    "SELECT pg_table_size('pg_largeobject') * least({large_objects}, 1)"
-                ))
-                .await?,
-        })
-    }
-
-    pub fn needs_dump(&self) -> bool {
-        !self.tables.is_empty() || !self.of_extensions.is_empty() || self.large_objects > 0
-    }
-
-    fn table_names(&self) -> Vec<String> {
-        let own = self.tables.iter().map(|table| table.name.clone());
-        own.chain(self.of_extensions.iter().map(|(name, _)| name.clone())).collect()
-    }
-}
-
-/// The materialized views that depend on these tables. One that calls a function of the user may do so, too.
-async fn views_of(target: &Side, tables: &[String]) -> Result<Vec<String>> {
-    let sql = format!(
-        "WITH RECURSIVE uses AS (SELECT ev_class AS user_id, refclassid, refobjid FROM pg_rewrite r \
-                 JOIN pg_depend ON (classid, objid) = (r.tableoid, r.oid) \
-             UNION SELECT inhparent, 'pg_class'::regclass, inhrelid FROM pg_inherits), \
-         late(id) AS (SELECT unnest({0}::regclass[])::oid \
-             UNION SELECT user_id FROM uses WHERE refclassid = 'pg_proc'::regclass AND refobjid >= 16384 AND cardinality({0}) > 0 \
-             UNION SELECT user_id FROM uses JOIN late ON (refclassid, refobjid) = ('pg_class'::regclass, id)) \
-         SELECT name FROM {RELATIONS} WHERE relkind = 'm' AND oid IN (TABLE late)",
-        sql_array(tables)
-    );
-    target.texts(&sql).await
-}
-
-async fn refresh_views(target: &Side, views: &[String]) -> Result<()> {
-    for view in views {
-        target
-            .run_when_unlocked(&format!(
-                "SET LOCAL search_path = public; REFRESH MATERIALIZED VIEW {view}"
-            ))
-            .await?;
-    }
-    Ok(())
-}
-
-async fn copy_sequences(source: &Side, target: &Side, names: &[String]) -> Result<()> {
-    for names in names.chunks(TABLES_IN_TRANSACTION) {
-        let read = |name: &String| {
-            format!(
-                "SELECT format('SELECT setval(%L, %s, %L)', {}, last_value, is_called) FROM {name}",
-                literal(name)
-            )
-        };
-        let statements =
-            source.texts(&Vec::from_iter(names.iter().map(read)).join(" UNION ALL ")).await?;
-        target.run(&statements.join("; ")).await?;
-    }
-    Ok(())
+/// The time for closing the source and opening the database.
+pub(crate) async fn time_for_fences(source: &Side) -> Result<Duration> {
+    let count = format!("SELECT count(*) FROM {RELATIONS} WHERE relkind IN ('r', 'p')");
+    Ok(FENCES + FENCES_OF_TABLE * source.value::<u32>(&count).await?)
 }
 
 impl Job {
-    pub(crate) async fn rest(&self, source: &Side, target: &Side) -> Result<Rest> {
-        let replicated = self.replicated(target).await?;
-        Rest::of(self, source, |table| replicated.contains_key(&table.name)).await
+    async fn catch_up_if_subscribed(&self, source: &Side, target: &Side, step: u32) -> Result<()> {
+        if self.subscription_oid(target).await?.is_none() {
+            return Ok(());
+        }
+        self.catch_up(source, target, &self.claim(step)).await
     }
 
-    /// Does all that need not be a part of the pause, and removes what an earlier attempt has copied.
+    async fn unchanged_schema(&self, source: &Side, target: &Side) -> Result<()> {
+        let changed = self.changed_objects(&self.dump_source(source).await?, target).await?;
+        if changed.is_empty() { Ok(()) } else { Err(error(schema_has_changed(changed))) }
+    }
+
+    /// What the roles, the settings and the database have only on one side, and the migration does not change.
+    async fn lasting_differences(&self, source: &Side, target: &Side) -> Result<BTreeSet<String>> {
+        let plan = self.plan_roles(&Roles::read(source, None).await?, target).await?;
+        Ok(plan
+            .differences
+            .into_iter()
+            .chain(self.other_properties(source, target).await?)
+            .collect())
+    }
+
+    /// Does the work of the pause while the source is open, and stores how long it takes. What it has copied stays.
+    pub(crate) async fn rehearse(&self, migration: &Migration, limit: Duration) -> Result<()> {
+        let (source, target) = (&self.source().await?, &self.target().await?);
+        self.show("copying what is not replicated, as a rehearsal".to_owned());
+        unchanged_structure(source, target).await?;
+        let rest = self.rest(source, target).await?;
+        rest.remove(target).await?;
+        // The pause begins without a lag, too.
+        self.await_standbys(target).await?;
+        self.catch_up_if_subscribed(source, target, migration.step).await?;
+        let (fences, began) = (time_for_fences(source).await?, Instant::now());
+        let work = async {
+            self.catch_up_if_subscribed(source, target, migration.step).await?;
+            unchanged_structure(source, target).await?;
+            tokio::try_join!(self.dump_source(source), self.copy_rest(source, target, &rest))?;
+            schema::try_postponed(target).await?;
+            if migration.has_way_back && migration.stage == MigrationStage::Finishing {
+                self.try_way_back().await?;
+            }
+            self.await_standbys(target).await
+        };
+        timeout(limit.saturating_sub(fences), Box::pin(work)).await.map_err(|_| {
+            error(format!(
+                "the source was not closed, because the rehearsal has reached the limit of {} while {}; {REMEDY_FOR_PAUSE}",
+                duration(limit),
+                self.shown()
+            ))
+        })??;
+        Fact::PauseMs.set(target, &howdah_core::millis(began.elapsed() + fences).to_string()).await
+    }
+
+    /// Does all that need not be a part of the pause.
     pub(crate) async fn prepare_pause(&self, migration: &Migration) -> Result<Prepared> {
         let (source, target) = (self.source().await?, self.target().await?);
-        let rest = self.rest(&source, &target).await?;
-        self.drop_way_back(&target).await?;
-        empty(&target, &Vec::from_iter(rest.tables.iter().map(|table| table.name.clone()))).await?;
-        for (table, condition) in &rest.of_extensions {
-            target.run(&format!("DELETE FROM ONLY {table} {condition}")).await?;
+        if self.subscription_oid(&target).await?.is_some()
+            && self.has_left_timeline(&source, &target).await?
+        {
+            return Err(error(
+                "the source has failed over, so all tables are compared again; repeat the command when `howdah list` says so",
+            ));
         }
-        while target.holds("SELECT count(lo_unlink(oid)) > 0 FROM (SELECT oid FROM pg_largeobject_metadata LIMIT 1000) m").await? {}
+        self.drop_way_back(&target).await?;
+        self.copy_roles(&source, &target).await?;
+        // The command has just named these.
+        let named = self.lasting_differences(&source, &target).await?;
+        Box::pin(self.rehearse(migration, Duration::from_millis(migration.max_pause_ms))).await?;
+        self.show("refreshing statistics and materialized views".to_owned());
         // Without a list of tables, ANALYZE would copy the source's password from pg_subscription to pg_statistic.
         let analyze = format!(
             "SELECT 'SET LOCAL lock_timeout = 60000; ANALYZE ' || name FROM {RELATIONS} WHERE relkind IN ('r', 'p') AND NOT relispartition"
         );
         target.run_each(&analyze).await?;
-        let populated = source
-            .texts(&format!("SELECT name FROM {RELATIONS} WHERE relkind = 'm' AND relispopulated"))
-            .await?;
-        // pg_restore has created each view after those that it reads.
-        let mut views = target
-            .texts(&format!("SELECT name FROM {RELATIONS} WHERE relkind = 'm' ORDER BY oid"))
-            .await?;
-        views.retain(|view| populated.contains(view));
-        let late = views_of(&target, &rest.table_names()).await?;
-        let (late_views, views): (Vec<_>, Vec<_>) =
-            views.into_iter().partition(|view| late.contains(view));
-        refresh_views(&target, &views).await?;
-        self.copy_settings(&source, &target).await?;
+        // The views read what the rehearsal has copied, so none of them needs the pause.
+        Environment::of(&source).await?.refresh_all(&source, &target).await?;
+        let rest = self.rest(&source, &target).await?;
+        rest.remove(&target).await?;
+        self.keep_levels(&target).await?;
         if migration.has_way_back {
             self.publish_way_back(&target).await?;
         }
-        // The pause would otherwise include this work.
+        // The pause would otherwise include this work, or close the source in vain.
+        self.unchanged_schema(&source, &target).await?;
         self.await_standbys(&target).await?;
-        self.catch_up_if_subscribed(&source, &target).await?;
-        Ok(Prepared { source, target, rest, late_views })
+        self.catch_up_if_subscribed(&source, &target, migration.step).await?;
+        let roles = self.copy_roles_and_settings(&source, &target).await?;
+        let properties = database::properties(&source).await?;
+        let new = &self.lasting_differences(&source, &target).await? - &named;
+        if !new.is_empty() {
+            return Err(error(format!(
+                "this has changed meanwhile: {}; repeat the command",
+                some_of(new)
+            )));
+        }
+        Ok(Prepared { source, target, rest, roles, properties })
     }
 
-    async fn catch_up_if_subscribed(&self, source: &Side, target: &Side) -> Result<()> {
-        if self.subscription_oid(target).await?.is_none() {
-            return Ok(());
+    /// Copies the rest, and fails unless the database here is then what the closed source has (rule M8).
+    async fn copy_and_decide(&self, prepared: &Prepared) -> Result<()> {
+        let Prepared { source, target, rest, roles, properties } = prepared;
+        unchanged_structure(source, target).await?;
+        self.compare_rewritten(source, target).await?;
+        self.show("copying and comparing what is not replicated".to_owned());
+        let ((), different) = tokio::try_join!(
+            self.unchanged_schema(source, target),
+            self.copy_rest(source, target, rest)
+        )?;
+        if !different.is_empty() {
+            return Err(error(format!(
+                "these differ after their copy: {}; stop the clients that override default_transaction_read_only, and repeat the command",
+                some_of(different)
+            )));
         }
-        catch_up(source, target).await
+        if Roles::read(source, None).await? != *roles
+            || database::properties(source).await? != *properties
+        {
+            return Err(error(
+                "a role or a setting has just changed at the source; repeat the command",
+            ));
+        }
+        match target.texts(UNBUILT).await?.pop() {
+            Some(index) => Err(error(format!(
+                "the index {index} is invalid here; run REINDEX, and repeat the command"
+            ))),
+            None => schema::add_postponed(target).await,
+        }
     }
 
     /// When it returns, the source accepts no writes, and the standbys have all its data.
     pub(crate) async fn pause(&self, prepared: &Prepared, migration: &Migration) -> Result<()> {
-        let Prepared { source, target, rest, late_views } = prepared;
+        let Prepared { source, target, .. } = prepared;
         self.show("waiting for the transactions that write at the source".to_owned());
         self.close_source(source, migration.step).await?;
         failpoint::point("Migration", "closed");
         self.show("waiting for the last commits".to_owned());
-        unchanged_structure(source, target).await?;
-        self.catch_up_if_subscribed(source, target).await?;
-        self.compare_rewritten(source, target).await?;
-        self.show("copying the tables that are not replicated".to_owned());
-        if rest.needs_dump()
-            || source.holds("SELECT true FROM pg_largeobject_metadata LIMIT 1").await?
-        {
-            // Without any table, pg_dump would copy all.
-            let none =
-                ["--table=howdah_migration.state", "--exclude-table-data=howdah_migration.state"];
-            let dump = self.program_at_source("pg_dump", "").args([
-                "--data-only",
-                "--blobs",
-                "--format=custom",
-                "--compress=0",
-            ]);
-            let dump = dump
-                .args(none)
-                .args(rest.table_names().iter().map(|name| format!("--table={name}")));
-            let restore = self.program_here("pg_restore").arg("--single-transaction");
-            dump.args(["--lock-wait-timeout=3000", "--no-security-labels"])
-                .pipe_to(restore)
-                .await?;
-        }
-        copy_sequences(source, target, &rest.sequences).await?;
-        schema::add_postponed(target).await?;
-        refresh_views(target, late_views).await?;
+        self.catch_up_if_subscribed(source, target, migration.step).await?;
+        Box::pin(self.copy_and_decide(prepared)).await?;
         if migration.has_way_back {
             self.begin_way_back(target).await?;
         }
@@ -230,10 +223,11 @@ impl Job {
         }
         fence::end_sessions(&target, "true").await?;
         self.drop_subscription(&target).await?;
+        take_back(&target, &self.database).await?;
         fence::drop_triggers(&target, "", TABLES_IN_TRANSACTION).await?;
         let alter = format!("ALTER DATABASE {} RESET", identifier(&self.database));
         target
-            .run(&format!("{alter} default_transaction_read_only; {alter} howdah.migration"))
+            .run(&format!("{alter} default_transaction_read_only; {alter} {MIGRATION_MARK}"))
             .await?;
         let now: String = target.value("SELECT clock_timestamp()").await?;
         fence::end_sessions(&target, &format!("backend_start < {}", literal(&now)))
@@ -241,28 +235,18 @@ impl Job {
             .map(|()| None)
     }
 
-    /// After a cancellation, the copy stays read-only by default, so that no client chooses it.
-    pub(crate) async fn clean_target(&self) -> Result<()> {
-        let admin = self.admin().await?;
-        if admin
-            .holds(&format!(
-                "SELECT true FROM pg_database WHERE datname = {}",
-                literal(&self.database)
-            ))
-            .await?
-        {
-            let target = self.target().await?;
+    /// After a cancellation, the copy is incomplete, and keeps its fence.
+    pub(crate) async fn clean_target(&self, is_complete: bool) -> Result<()> {
+        if let Some(target) = self.existing_target().await? {
             self.drop_subscription(&target).await?;
-            fence::drop_triggers(&target, "", TABLES_IN_TRANSACTION).await?;
+            take_back(&target, &self.database).await?;
             let forget =
-                format!("ALTER DATABASE {} RESET howdah.migration", identifier(&self.database));
-            target
-                .run_when_unlocked(&format!(
-                    "DROP SCHEMA IF EXISTS howdah_migration CASCADE; {forget}"
-                ))
-                .await?;
+                format!("ALTER DATABASE {} RESET {MIGRATION_MARK}", identifier(&self.database));
+            let drop =
+                if is_complete { "DROP SCHEMA IF EXISTS howdah_migration CASCADE" } else { "" };
+            target.run_when_unlocked(&format!("{drop}; {forget}")).await?;
         }
-        Ok(())
+        self.release_roles(&self.admin().await?).await
     }
 
     /// The tables that the pause has copied have no statistics yet.

@@ -1,6 +1,5 @@
 //! What all steps of one migration need: its names, and the sessions and programs for both servers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use howdah_pgdata::session::{Session, SessionError, literal, options_for_program
 use howdah_pgdata::tool::Tool;
 use howdah_postgres::local::LocalPostgres;
 
-use crate::side::{Result, Side, error};
+use crate::exclusions::Exclusions;
+use crate::side::{Result, SETTINGS, Side, error};
 
 /// How long a local statement may do nothing.
 const LOCAL_LIMIT: Duration = Duration::from_secs(120);
@@ -19,15 +19,20 @@ const REPLICATION_LIMIT: Duration = Duration::from_secs(600);
 /// A slow link must not end pg_dump, but one without any traffic must.
 const PROGRAM_STALL: Duration = Duration::from_secs(600);
 
-/// Both servers must print each value in the same way. A parameter that the server does not know is skipped.
-const SETTINGS: &str = "SET search_path = pg_catalog; SELECT set_config(name, value, false) FROM (VALUES \
-    ('default_transaction_read_only', 'off'), ('default_transaction_isolation', 'read committed'), ('row_security', 'off'), \
-    ('statement_timeout', '0'), ('transaction_timeout', '0'), ('idle_session_timeout', '0'), ('lock_timeout', '3s'), \
-    ('idle_in_transaction_session_timeout', '0'), ('synchronous_commit', 'local'), ('standard_conforming_strings', 'on'), \
-    ('client_min_messages', 'error'), ('jit', 'off'), ('TimeZone', 'UTC'), ('DateStyle', 'ISO'), ('IntervalStyle', 'postgres'), \
-    ('extra_float_digits', '3'), ('bytea_output', 'hex'), ('lc_monetary', 'C'), ('quote_all_identifiers', 'off'), \
-    ('tcp_keepalives_idle', '30'), ('tcp_keepalives_interval', '5'), ('tcp_keepalives_count', '6') \
-    ) wanted(name, value) JOIN pg_settings USING (name)";
+/// This many tables are read at a time.
+pub(crate) const LANES: usize = 2;
+
+/// A pooler refuses or ignores this option of the login, or imitates it with `SET`. A session that has it is not shared with the
+/// application, so its settings end with it.
+const OWN_SESSION: &str = "-c row_security=off";
+const IS_OWN_SESSION: &str =
+    "SELECT source = 'client' FROM pg_catalog.pg_settings WHERE name = 'row_security'";
+const POOLER: &str = "the address is that of a pooler, whose sessions the application shares; name the server itself, \
+    which providers call the direct connection";
+
+/// For [`crate::digest::of_table`].
+const KEEP_PATH: &str = "SELECT set_config('howdah_migration.path', reset_val, false) FROM pg_settings \
+    WHERE name = 'search_path' AND reset_val <> ''";
 
 #[derive(Clone)]
 pub struct Job {
@@ -37,7 +42,7 @@ pub struct Job {
     pub(crate) database: String,
     pub(crate) id: u32,
     pub(crate) conninfo: Conninfo,
-    pub(crate) excluded_extensions: BTreeSet<String>,
+    pub(crate) excluded: Exclusions,
 }
 
 /// The name of the subscription and of its slot.
@@ -45,7 +50,7 @@ pub(crate) fn name_of(id: u32) -> String {
     format!("howdah_migration_{id:08x}")
 }
 
-async fn local(
+pub(crate) async fn local(
     node: &NodeHandle,
     session: std::result::Result<Session, SessionError>,
 ) -> Result<Side> {
@@ -72,7 +77,7 @@ impl Job {
         (node, postgres): (Arc<NodeHandle>, Arc<LocalPostgres>),
         (database, id): (String, u32),
         conninfo: Option<Conninfo>,
-        excluded_extensions: BTreeSet<String>,
+        excluded: Exclusions,
     ) -> Result<Self> {
         let conninfo = match conninfo {
             Some(conninfo) => Some(conninfo),
@@ -83,14 +88,7 @@ impl Job {
                 "a failover has lost the address of the source; repeat the first `howdah migrate`",
             )
         };
-        Ok(Self {
-            conninfo: conninfo.ok_or_else(lost)?,
-            node,
-            postgres,
-            database,
-            id,
-            excluded_extensions,
-        })
+        Ok(Self { conninfo: conninfo.ok_or_else(lost)?, node, postgres, database, id, excluded })
     }
 
     pub(crate) fn name(&self) -> String {
@@ -103,24 +101,38 @@ impl Job {
     }
 
     pub(crate) async fn source(&self) -> Result<Side> {
-        let session = self.conninfo.connect(&self.application()).await.map_err(|why| {
+        let session = self.conninfo.connect(&self.application(), OWN_SESSION).await.map_err(|why| {
             let me = &self.node.me;
             error(match why {
                 SessionError::AuthFailed(cause) => format!(
-                    "the source has rejected the login ({cause}); check the password in PGPASSWORD, sslmode, and that the source \
-                     admits the address of {me}"
+                    "the source has rejected the login ({cause}); check sslmode, and that the source admits the address of {me}; \
+                     for another password, run the first `howdah migrate` with it in PGPASSWORD"
                 ),
+                SessionError::Statement { message, .. } if message.contains("options") => POOLER.to_owned(),
                 other => format!("{me} cannot connect to the source ({other}); check that it runs, and that each member can reach it"),
             })
         })?;
         let side = Side { session, name: "the source".to_owned() };
-        side.run(SETTINGS).await?;
-        Ok(side)
+        if !side.holds(IS_OWN_SESSION).await? {
+            return Err(error(POOLER));
+        }
+        side.run(&format!("{SETTINGS}; {KEEP_PATH}")).await?;
+        self.excluded.hide_in(side).await
     }
 
     pub(crate) async fn target(&self) -> Result<Side> {
-        local(&self.node, self.postgres.sessions.session_in(&self.database, LOCAL_LIMIT).await)
-            .await
+        let session = self.postgres.sessions.session_in(&self.database, LOCAL_LIMIT).await;
+        self.excluded.hide_in(local(&self.node, session).await?).await
+    }
+
+    /// `None` if the database does not exist here.
+    pub(crate) async fn existing_target(&self) -> Result<Option<Side>> {
+        let exists =
+            format!("SELECT true FROM pg_database WHERE datname = {}", literal(&self.database));
+        match self.admin().await?.holds(&exists).await? {
+            true => self.target().await.map(Some),
+            false => Ok(None),
+        }
     }
 
     pub(crate) async fn admin(&self) -> Result<Side> {
@@ -151,13 +163,22 @@ impl Job {
         Err(error("the standbys do not confirm the changes; see `howdah doctor`"))
     }
 
-    pub(crate) fn program_at_source(&self, name: &str, options: &str) -> Tool {
-        let tool =
-            self.postgres.install().tool(name).arg("--no-password").with_stall_limit(PROGRAM_STALL);
-        let tool = tool
-            .env("PGPASSWORD", self.conninfo.get("password"))
-            .env("PGAPPNAME", self.application());
-        tool.arg(format!("--dbname={} {options}", self.conninfo.text(false)))
+    fn connecting(&self, name: &str, options: &str) -> Tool {
+        let tool = self.postgres.install().tool(name).arg("--no-password");
+        tool.env("PGPASSWORD", self.conninfo.get("password"))
+            .env("PGAPPNAME", self.application())
+            .arg(format!("--dbname={} {options}", self.conninfo.text(false)))
+    }
+
+    pub(crate) fn dump_at_source(&self) -> Tool {
+        self.connecting("pg_dump", "").with_stall_limit(PROGRAM_STALL)
+    }
+
+    /// psql with a command of the replication protocol. It can wait for a transaction, so it has no time limit.
+    pub(crate) fn replication_command(&self, command: &str) -> Tool {
+        self.connecting("psql", "replication=database")
+            .env("PGOPTIONS", "-c idle_in_transaction_session_timeout=0 -c lock_timeout=0")
+            .args(["-XAt", "--set=ON_ERROR_STOP=1", "--command", command])
     }
 
     pub(crate) fn program_here(&self, name: &str) -> Tool {
@@ -171,7 +192,13 @@ impl Job {
             .arg(format!("--username={}", postgres.authentication.superuser.username))
             .arg(format!("--dbname=dbname={database}"))
             .arg("--no-password")
-            .env("PGOPTIONS", options_for_program(install.major))
+            // A later commit of Howdah flushes those of the program.
+            .env("PGOPTIONS", options_for_program(install.major) + " -c synchronous_commit=off")
+    }
+
+    pub(crate) fn shown(&self) -> String {
+        let all = self.node.observations.migrations.lock();
+        all.get(&self.database).map(|progress| progress.text.clone()).unwrap_or_default()
     }
 
     /// What `howdah list` and the client show.

@@ -3,14 +3,24 @@
 use howdah_core::message::size;
 
 use crate::catalog::{Identity, RELATIONS, shown, sql_array};
-use crate::database;
-use crate::finish::Rest;
 use crate::job::Job;
+use crate::rest::Rest;
+use crate::rights::OF_PROVIDERS;
+use crate::roles::{RolePlan, Roles};
 use crate::side::{Result, Side, some_of};
 use crate::way_back::is_identified_by_row;
 
 /// A sentence, and the query for the objects that it is about. A query that a version lacks the catalog for finds nothing.
-const OMISSIONS: [(&str, &str); 13] = [
+const OMISSIONS: [(&str, &str); 15] = [
+    (
+        "these extensions will belong to the superuser",
+        "SELECT extname FROM pg_extension JOIN pg_roles r ON r.oid = extowner WHERE NOT rolsuper",
+    ),
+    (
+        "the source is read-only by default, which is not copied",
+        "SELECT datname FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) entry \
+         WHERE datname = current_database() AND setrole = 0 AND entry ~* '^default_transaction_read_only=(on|t|y|1)'",
+    ),
     (
         "these materialized views are refreshed, not copied",
         "SELECT oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated",
@@ -64,12 +74,36 @@ const OMISSIONS: [(&str, &str); 13] = [
          AND datname !~ '^(postgres$|rdsadmin$|cloudsqladmin$|azure_)'",
     ),
 ];
-/// The server's own parameters that change what an application sees.
-const VISIBLE_PARAMETERS: &str = "SELECT format('%s = %s', name, reset_val) FROM pg_settings WHERE name IN ('TimeZone', 'DateStyle', \
-    'IntervalStyle', 'lc_monetary', 'lc_numeric', 'lc_time', 'default_text_search_config', 'default_transaction_isolation', \
-    'bytea_output', 'max_prepared_transactions') AND source NOT IN ('database', 'user', 'database user')";
+/// The parameters that an application can notice, with the server's own values. Howdah's sessions here have some from their login.
+const PARAMETERS: &str = "SELECT name, concat(value, ' (' || unit || ')') FROM pg_settings, LATERAL \
+        (SELECT CASE source WHEN 'client' THEN boot_val ELSE reset_val END) own(value) \
+    WHERE (context = 'user' OR name = 'max_prepared_transactions') AND name !~ '^(application_name|client_|transaction_(iso|read|def)|tcp_|row_security)'";
+/// The source's are named if someone has chosen them, and if no setting of Howdah's role or of the database hides them.
+const CHOSEN: &str = "AND (value <> boot_val OR name ~ '^(TimeZone|DateStyle|lc_|default_text)') AND name NOT IN (SELECT split_part(entry, '=', 1) \
+    FROM pg_db_role_setting, unnest(setconfig) entry WHERE setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user)) \
+        AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database())))";
+/// A unique index that can identify the rows of a table, for each table that has one.
+const KEYS: &str = "SELECT DISTINCT ON (indrelid) format('ALTER TABLE %s REPLICA IDENTITY USING INDEX %I;', indrelid::regclass, relname) \
+    FROM pg_index JOIN pg_class i ON i.oid = indexrelid WHERE indisunique AND indimmediate AND indisvalid AND indpred IS NULL \
+        AND indexprs IS NULL AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = indrelid AND attnum = ANY (indkey) \
+            AND (NOT attnotnull OR attgenerated <> '')) AND indrelid = ANY";
+/// An answer has a limited size.
+const MOST_LINES: usize = 1000;
+pub(crate) const DIFFERS: &str = "this stays different";
 
-fn note(sentence: &str, objects: impl IntoIterator<Item: std::fmt::Display>) -> Option<String> {
+/// A line for each of the objects.
+pub(crate) fn each(sentence: &str, mut objects: Vec<String>) -> Vec<String> {
+    if objects.len() > MOST_LINES {
+        let others = objects.split_off(MOST_LINES).len();
+        objects.push(format!("and {others} more"));
+    }
+    objects.iter().map(|object| format!("{sentence}: {object}")).collect()
+}
+
+pub(crate) fn note(
+    sentence: &str,
+    objects: impl IntoIterator<Item: std::fmt::Display>,
+) -> Option<String> {
     Some(some_of(objects))
         .filter(|names| !names.is_empty())
         .map(|names| format!("{sentence}: {names}"))
@@ -92,69 +126,100 @@ pub(crate) fn of_rest(rest: &Rest) -> Vec<String> {
         note("copied in the pause", counts.chain(of_extensions).chain(with(Identity::Usable))),
         note("copied in the pause, because they have no usable key", with(Identity::Missing)),
         note(
-            "copied in the pause, and emptied by each change of leader, because they are unlogged",
+            "copied in the pause, and emptied by a failover, because they are unlogged",
             with(Identity::Unlogged),
         ),
     ];
     notes.into_iter().flatten().collect()
 }
 
-pub(crate) async fn of_source(job: &Job, source: &Side, admin: &Side) -> Result<Vec<String>> {
-    let roles = job.plan_roles(source, admin).await?;
-    let definers = format!(
-        "SELECT oid::regprocedure FROM pg_proc WHERE prosecdef AND oid >= 16384 AND pg_get_userbyid(proowner) = ANY ({})",
-        sql_array(&roles.strengthened)
-    );
+pub(crate) async fn of_keys(source: &Side, rest: &Rest) -> Result<Vec<String>> {
+    let keyless = rest.tables.iter().filter(|table| table.identity == Identity::Missing);
+    let tables = sql_array(keyless.map(|table| &table.name));
+    let statements = source
+        .texts(&format!("{KEYS} ({tables}::regclass[]) ORDER BY indrelid, indnatts, relname"))
+        .await?;
+    Ok(each("to replicate this table instead, run at the source", statements))
+}
+
+pub(crate) async fn of_roles(roles: &RolePlan, admin: &Side) -> Result<Vec<String>> {
     let mut refused = Vec::new();
-    for setting in database::settings(source).await? {
-        let is_wanted = setting.is_in_database || roles.created.contains(&setting.role);
-        if is_wanted && !database::is_portable(admin, &setting).await? {
-            refused.push(if setting.role.is_empty() {
-                setting.name
-            } else {
-                format!("{} of {}", setting.name, setting.role)
-            });
-        }
+    for setting in &roles.settings {
+        refused.extend(
+            (!setting.is_portable(admin).await?).then(|| format!("{setting} is not copied")),
+        );
     }
-    let versions =
-        "SELECT format('%s %s', extname, extversion) FROM pg_extension WHERE extname <> ALL (";
-    let mut versions =
-        source.texts(&format!("{versions}{})", sql_array(&job.excluded_extensions))).await?;
-    let available = admin
-        .texts("SELECT format('%s %s', name, default_version) FROM pg_available_extensions")
-        .await?;
-    versions.retain(|version| !available.contains(version));
-    // Howdah's own sessions here have two of these parameters from their login.
-    let own = admin
-        .texts(
-            &VISIBLE_PARAMETERS
-                .replace("reset_val", "CASE source WHEN 'client' THEN boot_val ELSE reset_val END"),
-        )
-        .await?;
-    let parameters = source
-        .texts(VISIBLE_PARAMETERS)
-        .await?
-        .into_iter()
-        .filter(|parameter| !own.contains(parameter));
-    let mut notes = vec![
+    let notes = [
         note("these roles are created without passwords", &roles.created),
         note("these roles do not get SUPERUSER, CREATEROLE or REPLICATION", &roles.weakened),
         note(
             "these roles have more rights here, where they are superusers or Howdah's own",
             &roles.strengthened,
         ),
+    ];
+    let mut notes = Vec::from_iter(notes.into_iter().flatten());
+    notes.extend(each("this is changed here as at the source", roles.followed.clone()));
+    notes.extend(each(DIFFERS, [roles.differences.clone(), refused].concat()));
+    Ok(notes)
+}
+
+/// What the fence at the source cannot prevent.
+pub(crate) async fn of_fence(source: &Side, rest: &Rest) -> Result<Vec<String>> {
+    let superusers = format!(
+        "SELECT DISTINCT rolname FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid WHERE datname = current_database() \
+         AND rolsuper AND NOT current_setting('is_superuser')::bool AND rolname NOT IN {OF_PROVIDERS}"
+    );
+    let mut notes = Vec::from_iter(note(
+        "the sessions of these superusers cannot be ended; if the source is opened again, end them yourself",
+        source.texts(&superusers).await?,
+    ));
+    if rest.large_objects > 0 && source.value::<u32>("SHOW server_version_num").await? < 160_000 {
+        notes.push(
+            "large objects can still be written at the source after the move, because its version permits that in a read-only \
+             transaction; stop the clients that write them before --finish"
+                .to_owned(),
+        );
+    }
+    Ok(notes)
+}
+
+pub(crate) async fn of_source(job: &Job, source: &Side, admin: &Side) -> Result<Vec<String>> {
+    let roles = job.plan_roles(&Roles::read(source, None).await?, admin).await?;
+    let definers = format!(
+        "SELECT oid::regprocedure FROM pg_proc WHERE prosecdef AND oid >= 16384 AND pg_get_userbyid(proowner) = ANY ({})",
+        sql_array(&roles.strengthened)
+    );
+    let versions =
+        "SELECT format('%s %s', extname, extversion) FROM pg_extension WHERE extname <> ALL (";
+    let mut versions =
+        source.texts(&format!("{versions}{})", sql_array(&job.excluded.extensions))).await?;
+    let available = admin
+        .texts("SELECT format('%s %s', name, default_version) FROM pg_available_extensions")
+        .await?;
+    versions.retain(|version| !available.contains(version));
+    let own = admin.pairs(PARAMETERS).await?;
+    let mut parameters = source.pairs(&format!("{PARAMETERS} {CHOSEN}")).await?;
+    parameters.retain(|name, value| own.get(name).is_some_and(|own| own != value));
+    let parameters =
+        Vec::from_iter(parameters.iter().map(|(name, value)| format!("{name} = {value}")));
+    let parameters = Some(parameters.join(", ")).filter(|list| !list.is_empty());
+    let has_levels = job.roles_here(admin).await?.has_levels(&job.database);
+    let mut notes = vec![
+        has_levels.then(|| {
+            "the database keeps the `access` that it has here, so only those roles and the owners can connect; run `howdah apply` \
+             again for its schemas and extensions"
+                .to_owned()
+        }),
         note(
             "these SECURITY DEFINER functions will run with those rights",
             source.texts(&definers).await?,
         ),
-        note("these memberships are not granted", &roles.omitted_memberships),
-        note("these settings of roles and of the database are not copied", refused),
         note(
             "the source has these parameters, which differ here; `howdah edit-config` sets them",
             parameters,
         ),
         note("these extensions get the version that is installed here", versions),
-        note("these extensions are omitted, with their objects", &job.excluded_extensions),
+        note("these extensions are omitted, with their objects", &job.excluded.extensions),
     ];
     let foreign =
         source.texts(&format!("SELECT name FROM {RELATIONS} WHERE relkind = 'f'")).await?;
@@ -168,7 +233,7 @@ pub(crate) async fn of_source(job: &Job, source: &Side, admin: &Side) -> Result<
             objects => notes.push(note(sentence, objects?)),
         }
     }
-    Ok(notes.into_iter().flatten().collect())
+    Ok(of_roles(&roles, admin).await?.into_iter().chain(notes.into_iter().flatten()).collect())
 }
 
 const UNDEFINED_TABLE: &str = "42P01";

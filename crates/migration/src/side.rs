@@ -9,9 +9,21 @@ use howdah_pgdata::session::{Session, SessionError, TextRow};
 use howdah_pgdata::tool::ToolError;
 
 const LOCK_NOT_AVAILABLE: &str = "55P03";
+/// A table, a function, a schema, a column or another object does not exist.
+pub(crate) const UNDEFINED: [&str; 5] = ["42P01", "42883", "3F000", "42703", "42704"];
 const LOCK_ATTEMPTS: u32 = 10;
 /// A text names this many objects.
 const NAMED: usize = 8;
+
+/// Both servers must print each value in the same way. A parameter that the server does not know is skipped.
+pub const SETTINGS: &str = "SET search_path = pg_catalog; SELECT set_config(name, value, false) FROM (VALUES \
+    ('default_transaction_read_only', 'off'), ('default_transaction_isolation', 'read committed'), ('row_security', 'off'), \
+    ('statement_timeout', '0'), ('transaction_timeout', '0'), ('idle_session_timeout', '0'), ('lock_timeout', '3s'), \
+    ('idle_in_transaction_session_timeout', '0'), ('synchronous_commit', 'local'), ('standard_conforming_strings', 'on'), \
+    ('client_min_messages', 'error'), ('jit', 'off'), ('TimeZone', 'UTC'), ('DateStyle', 'ISO'), ('IntervalStyle', 'postgres'), \
+    ('extra_float_digits', '3'), ('bytea_output', 'hex'), ('lc_monetary', 'C'), ('quote_all_identifiers', 'off'), \
+    ('tcp_keepalives_idle', '30'), ('tcp_keepalives_interval', '5'), ('tcp_keepalives_count', '6') \
+    ) wanted(name, value) JOIN pg_settings USING (name)";
 
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
@@ -19,24 +31,34 @@ pub struct MigrationError {
     text: String,
     /// The SQLSTATE, if a server has refused a statement.
     code: Option<String>,
+    /// It has occurred several times already.
+    pub(crate) is_lasting: bool,
 }
 
-pub(crate) type Result<T> = std::result::Result<T, MigrationError>;
+pub type Result<T> = std::result::Result<T, MigrationError>;
 
-pub(crate) fn error(text: impl Display) -> MigrationError {
-    MigrationError { text: text.to_string(), code: None }
+pub fn error(text: impl Display) -> MigrationError {
+    MigrationError { text: text.to_string(), code: None, is_lasting: false }
 }
 
 impl MigrationError {
-    pub(crate) fn has_code(&self, code: &str) -> bool {
+    pub(crate) fn lasting(self) -> Self {
+        Self { is_lasting: true, ..self }
+    }
+
+    pub fn has_code(&self, code: &str) -> bool {
         self.code.as_deref() == Some(code)
     }
 
-    pub(crate) fn is_refusal(&self) -> bool {
+    pub fn has_code_in(&self, codes: &[&str]) -> bool {
+        codes.iter().any(|code| self.has_code(code))
+    }
+
+    pub fn is_refusal(&self) -> bool {
         self.code.is_some()
     }
 
-    pub(crate) fn is_lock_timeout(&self) -> bool {
+    pub fn is_lock_timeout(&self) -> bool {
         self.has_code(LOCK_NOT_AVAILABLE)
     }
 }
@@ -44,6 +66,12 @@ impl MigrationError {
 impl From<SessionError> for MigrationError {
     fn from(why: SessionError) -> Self {
         error(why)
+    }
+}
+
+impl From<std::io::Error> for MigrationError {
+    fn from(why: std::io::Error) -> Self {
+        error(format!("cannot use a temporary file or a pipe: {why}"))
     }
 }
 
@@ -57,7 +85,7 @@ impl From<ToolError> for MigrationError {
 }
 
 /// `a, b, and 3 more`
-pub(crate) fn some_of(names: impl IntoIterator<Item: Display>) -> String {
+pub fn some_of(names: impl IntoIterator<Item: Display>) -> String {
     let mut names = names.into_iter();
     let mut shown: Vec<String> = names.by_ref().take(NAMED).map(|name| name.to_string()).collect();
     let others = names.count();
@@ -65,23 +93,30 @@ pub(crate) fn some_of(names: impl IntoIterator<Item: Display>) -> String {
     shown.join(", ")
 }
 
-pub(crate) struct Side {
+pub struct Side {
     pub session: Session,
     /// `the source`, or the name of this member.
     pub name: String,
 }
 
 impl Side {
+    /// The rows of each statement.
+    pub async fn results(&self, sql: &str) -> Result<Vec<Vec<TextRow>>> {
+        self.session.rows(sql).await.map_err(|why| self.failure(why))
+    }
+
+    pub fn failure(&self, why: SessionError) -> MigrationError {
+        match why {
+            SessionError::Statement { code, message, .. } => {
+                MigrationError { code: Some(code), ..error(format!("{}: {message}", self.name)) }
+            }
+            other => error(format!("{}: {other}", self.name)),
+        }
+    }
+
     /// The rows of the last statement.
     pub async fn rows(&self, sql: &str) -> Result<Vec<TextRow>> {
-        self.session.rows(sql).await.map(|mut all| all.pop().unwrap_or_default()).map_err(|why| {
-            match why {
-                SessionError::Statement { code, message, .. } => {
-                    MigrationError { text: format!("{}: {message}", self.name), code: Some(code) }
-                }
-                other => error(format!("{}: {other}", self.name)),
-            }
-        })
+        Ok(self.results(sql).await?.pop().unwrap_or_default())
     }
 
     pub async fn run(&self, sql: &str) -> Result<()> {

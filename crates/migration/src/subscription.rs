@@ -7,7 +7,9 @@ use howdah_pgdata::session::literal;
 use tokio::time::{Instant, sleep};
 
 use crate::catalog::{self, RELATIONS, sql_array};
-use crate::fence::{self, TABLES_IN_TRANSACTION};
+use crate::claim;
+use crate::fence::{REOPEN, TABLES_IN_TRANSACTION};
+use crate::first_copy::suspend_indexes;
 use crate::job::{Job, name_of};
 use crate::side::{Result, Side, error};
 
@@ -15,16 +17,13 @@ const POLL: Duration = Duration::from_millis(5);
 /// How long a worker or a sender may take to end.
 const END_LIMIT: Duration = Duration::from_secs(30);
 const FEATURE_NOT_SUPPORTED: &str = "0A000";
-pub(crate) const MARKS: &str = "howdah_migration.marks";
-pub(crate) const SET_MARK: &str =
-    "UPDATE howdah_migration.marks SET mark = mark + 1 RETURNING mark";
 
 /// What an operator runs at the source if the leader could not reach it.
 pub fn removal_by_hand(id: u32, is_cancelled: bool) -> String {
     let last = if is_cancelled {
-        " SELECT howdah_migration.reopen(); DROP SCHEMA howdah_migration CASCADE;"
+        format!(" {REOPEN}; DROP SCHEMA IF EXISTS howdah_migration CASCADE;")
     } else {
-        ""
+        String::new()
     };
     format!(
         "BEGIN READ WRITE; SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{}' OR slot_name ~ '^pg_.*_sync_' \
@@ -42,15 +41,13 @@ pub(crate) async fn until(side: &Side, condition: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns when all that the source has committed so far is here.
-pub(crate) async fn catch_up(source: &Side, target: &Side) -> Result<()> {
-    let mark: u64 = source.value(SET_MARK).await?;
-    until(target, &format!("SELECT mark >= {mark} FROM {MARKS}")).await
-}
-
 /// Empties the tables. One that a foreign key refers to cannot be truncated alone.
 pub(crate) async fn empty(target: &Side, tables: &[String]) -> Result<()> {
-    for table in tables {
+    let sql = format!(
+        "SELECT name FROM unnest({}) name WHERE pg_relation_size(name::regclass) > 0",
+        sql_array(tables)
+    );
+    for table in target.texts(&sql).await? {
         match target.run_when_unlocked(&format!("TRUNCATE ONLY {table}")).await {
             Err(why) if why.has_code(FEATURE_NOT_SUPPORTED) => {
                 target.run(&format!("DELETE FROM ONLY {table}")).await?
@@ -73,8 +70,8 @@ impl Job {
     /// For each replicated table, whether its first copy is complete.
     pub(crate) async fn replicated(&self, target: &Side) -> Result<BTreeMap<String, bool>> {
         let sql = format!(
-            "SELECT coalesce(name, '{MARKS}'), srsubstate = 'r' FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid \
-             LEFT JOIN {RELATIONS} ON c.oid = srrelid WHERE subname = '{}'",
+            "SELECT name, srsubstate = 'r' FROM pg_subscription_rel JOIN pg_subscription s ON s.oid = srsubid \
+             JOIN {RELATIONS} ON c.oid = srrelid WHERE subname = '{}'",
             self.name()
         );
         target
@@ -85,13 +82,27 @@ impl Job {
             .collect()
     }
 
-    /// Publishes the tables that can be replicated, and no others. Returns whether this has changed something.
-    pub(crate) async fn publish(&self, source: &Side, target: &Side, step: u32) -> Result<bool> {
-        let late = target.texts("TABLE howdah_migration.late_tables").await?;
-        let tables =
-            catalog::tables(source).await?.into_iter().filter(|table| table.is_replicable());
-        let wanted: BTreeSet<String> =
-            tables.map(|table| table.name).filter(|name| !late.contains(name)).collect();
+    /// Returns when all that the source has committed so far is here. The worker receives in the order of the commits, and the
+    /// transaction of this function commits later than those. The statement `first` can make it write, so that it is sent at once.
+    pub(crate) async fn catch_up(&self, source: &Side, target: &Side, first: &str) -> Result<()> {
+        let position: String = source
+            .value(&format!("{first}; SELECT pg_current_wal_insert_lsn(), txid_current()"))
+            .await?;
+        let has_passed = format!(
+            "SELECT received_lsn > {} FROM pg_stat_subscription WHERE subname = '{}' AND relid IS NULL",
+            literal(&position),
+            self.name()
+        );
+        until(target, &has_passed).await
+    }
+
+    /// Publishes these tables, and no others. Returns whether this has changed something.
+    pub(crate) async fn publish(
+        &self,
+        source: &Side,
+        wanted: BTreeSet<String>,
+        step: u32,
+    ) -> Result<bool> {
         let published = format!(
             "SELECT name FROM {RELATIONS} JOIN pg_publication_rel ON prrelid = c.oid JOIN pg_publication p ON p.oid = prpubid \
              WHERE pubname = 'howdah_migration'"
@@ -111,42 +122,49 @@ impl Job {
         Ok(wanted != published)
     }
 
-    pub(crate) async fn subscribe(&self, source: &Side, target: &Side, step: u32) -> Result<()> {
-        let name = self.name();
-        source
-            .run(&format!(
-                "{}; CREATE PUBLICATION howdah_migration FOR TABLE {MARKS}",
-                self.claim(step)
-            ))
-            .await?;
-        self.publish(source, target, step).await?;
-        self.show("waiting for the transactions that are open at the source".to_owned());
-        // The wait for these transactions holds up no client.
-        source.run(&format!("SET LOCAL lock_timeout = 0; SELECT FROM pg_create_logical_replication_slot('{name}', 'pgoutput')")).await?;
-        self.show(String::new());
-        // Since version 16, the worker would otherwise act as each table's owner, and be subject to row-level security.
-        let as_owner =
-            if self.postgres.install().major >= 16 { ", run_as_owner = true" } else { "" };
-        // With `synchronous_commit = on`, a failover can skip commits, too, and the worker is ten times slower.
-        let options =
-            format!("create_slot = false, synchronous_commit = off, streaming = off{as_owner}");
-        let conninfo = literal(&self.conninfo.text(true));
-        target.run(&format!("CREATE SUBSCRIPTION {name} CONNECTION {conninfo} PUBLICATION howdah_migration WITH ({options})")).await
-    }
-
-    /// Makes the subscription use the present password and the present tables of the publication.
-    pub(crate) async fn refresh(&self, target: &Side) -> Result<()> {
+    /// Makes the subscription use the present password, and all tables that can be replicated. Returns whether those have changed.
+    pub(crate) async fn publish_all(
+        &self,
+        source: &Side,
+        target: &Side,
+        step: u32,
+    ) -> Result<bool> {
+        let late = target.texts("TABLE howdah_migration.late_tables").await?;
+        let tables =
+            catalog::tables(source).await?.into_iter().filter(|table| table.is_replicable());
+        let wanted: BTreeSet<String> =
+            tables.map(|table| table.name).filter(|name| !late.contains(name)).collect();
+        let replicated = self.replicated(target).await?;
+        let new =
+            Vec::from_iter(wanted.iter().filter(|name| !replicated.contains_key(*name)).cloned());
+        // A rehearsal may have filled them.
+        empty(target, &new).await?;
+        suspend_indexes(target, &new).await?;
+        let has_changed = self.publish(source, wanted, step).await?;
         let alter = format!("ALTER SUBSCRIPTION {}", self.name());
-        target
-            .run(&format!(
-                "{alter} CONNECTION {}; {alter} ENABLE",
-                literal(&self.conninfo.text(true))
-            ))
-            .await?;
-        target.run(&format!("{alter} REFRESH PUBLICATION")).await
+        let conninfo = literal(&self.conninfo.text(true));
+        target.run(&format!("{alter} CONNECTION {conninfo}; {alter} ENABLE")).await?;
+        target.run(&format!("{alter} REFRESH PUBLICATION")).await?;
+        Ok(has_changed || !new.is_empty())
     }
 
-    async fn stop_workers(&self, target: &Side) -> Result<()> {
+    /// Leaves these tables to the pause, until the first command is repeated.
+    pub(crate) async fn stop_replicating(
+        &self,
+        source: &Side,
+        target: &Side,
+        tables: &[String],
+        step: u32,
+    ) -> Result<()> {
+        let names = sql_array(tables);
+        target
+            .run(&format!("INSERT INTO howdah_migration.late_tables SELECT unnest({names})"))
+            .await?;
+        self.publish_all(source, target, step).await?;
+        empty(target, tables).await
+    }
+
+    pub(crate) async fn stop_workers(&self, target: &Side) -> Result<()> {
         let name = self.name();
         target.run_when_unlocked(&format!("ALTER SUBSCRIPTION {name} DISABLE")).await?;
         // A worker that copies a table does not look at its subscription.
@@ -158,7 +176,7 @@ impl Job {
     }
 
     /// Ends the senders, which do not notice a lost leader for a minute or more, and drops the slots of the first copies.
-    async fn release_slots(&self, source: &Side, oid: Option<u32>) -> Result<()> {
+    pub(crate) async fn release_slots(&self, source: &Side, oid: Option<u32>) -> Result<()> {
         let (name, system) = (self.name(), self.node.state().system_identifier().unwrap_or(0));
         let of_copies = format!("'^pg_{}_sync_[0-9]+_{system}$'", oid.unwrap_or(0));
         let ended = format!(
@@ -191,7 +209,9 @@ impl Job {
         let begun = format!(
             "FROM pg_subscription_rel WHERE srsubid = {oid} AND srsubstate NOT IN ('r', 'i')"
         );
-        empty(target, &target.texts(&format!("SELECT srrelid::regclass {begun}")).await?).await?;
+        let begun = target.texts(&format!("SELECT srrelid::regclass {begun}")).await?;
+        empty(target, &begun).await?;
+        suspend_indexes(target, &begun).await?;
         target
             .run(&format!(
                 "SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin WHERE roname ~ '^pg_{oid}_[0-9]+$'; \
@@ -220,13 +240,17 @@ impl Job {
         target.run(&format!("{origins}; {forget}; ALTER SUBSCRIPTION {name} SET (slot_name = NONE); DROP SUBSCRIPTION {name}")).await
     }
 
+    pub(crate) async fn drop_slot(&self, source: &Side) -> Result<()> {
+        let slot = format!("pg_replication_slots WHERE slot_name = '{}'", self.name());
+        source.run(&format!("SELECT pg_drop_replication_slot(slot_name) FROM {slot}")).await
+    }
+
     /// Removes the slots and the publication. The local workers must not run.
     pub(crate) async fn unpublish(&self, source: &Side, step: u32) -> Result<()> {
         let oid = self.subscription_oid(&self.admin().await?).await?;
         self.release_slots(source, oid).await?;
-        let name = self.name();
-        source.run(&format!("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{name}'")).await?;
-        if fence::owner(source).await? == Some(self.id) {
+        self.drop_slot(source).await?;
+        if claim::owner(source).await? == Some(self.id) {
             source
                 .run_when_unlocked(&format!(
                     "{}; DROP PUBLICATION IF EXISTS howdah_migration",
@@ -244,19 +268,13 @@ impl Job {
         }
         let source = self.source().await?;
         self.end_earlier_sessions(&source).await?;
-        let is_own = fence::owner(&source).await? == Some(self.id);
+        let is_own = claim::owner(&source).await? == Some(self.id);
         if is_own {
             self.reopen_source(&source, step).await?;
         }
         self.unpublish(&source, step).await?;
         if is_own {
-            self.drop_source_triggers(&source, step).await?;
-            source
-                .run_when_unlocked(&format!(
-                    "{}; DROP SCHEMA howdah_migration CASCADE",
-                    self.claim(step)
-                ))
-                .await?;
+            self.remove_fence(&source, step).await?;
         }
         Ok(())
     }

@@ -39,9 +39,26 @@ impl Job {
         Ok(())
     }
 
+    async fn create_way_back(&self, target: &Side, is_temporary: bool) -> Result<()> {
+        self.show(
+            "waiting for the open transactions in all databases here, for the way back".to_owned(),
+        );
+        let slot = format!("'{}', 'pgoutput', {is_temporary}", way_back_slot(self.id));
+        target
+            .run(&format!(
+                "SET LOCAL lock_timeout = 0; SELECT FROM pg_create_logical_replication_slot({slot})"
+            ))
+            .await
+    }
+
     pub(crate) async fn begin_way_back(&self, target: &Side) -> Result<()> {
-        let slot = way_back_slot(self.id);
-        target.run(&format!("SET LOCAL lock_timeout = 0; SELECT FROM pg_create_logical_replication_slot('{slot}', 'pgoutput')")).await
+        self.create_way_back(target, false).await
+    }
+
+    pub(crate) async fn try_way_back(&self) -> Result<()> {
+        let target = self.target().await?;
+        self.create_way_back(&target, true).await?;
+        target.run(&format!("SELECT pg_drop_replication_slot('{}')", way_back_slot(self.id))).await
     }
 
     pub(crate) async fn drop_way_back(&self, target: &Side) -> Result<()> {

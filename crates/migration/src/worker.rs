@@ -16,9 +16,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::compare::Comparison;
+use crate::exclusions::Exclusions;
+use crate::facts::Fact;
 use crate::job::{self, Job};
 use crate::side::{MigrationError, Result, error};
-use crate::steps::{attend, prepare, reopen, resume};
+use crate::steps::{attend, prepare, reopen, resume, tidy_source};
 
 const TICK: Duration = Duration::from_secs(1);
 /// A shorter failure, such as that of a source that restarts, is no problem.
@@ -59,6 +61,7 @@ pub async fn run(parts: Parts) {
                 epoch: state.epoch(),
                 comparison: Comparison::default(),
                 failing: None,
+                is_converted: false,
             };
             running.entry(database.clone()).or_insert_with(|| tasks.spawn(worker.run()));
         }
@@ -99,6 +102,8 @@ struct Worker {
     comparison: Comparison,
     /// The step that fails, and since when.
     failing: Option<(u32, Instant)>,
+    /// See [`Job::convert_earlier`].
+    is_converted: bool,
 }
 
 /// The record, as long as the worker is in charge of it.
@@ -152,7 +157,7 @@ impl Worker {
                 tracing::warn!("migration of {}: {why}", self.database);
             }
             let failed_for = self.failing.get_or_insert((step, Instant::now())).1.elapsed();
-            if failed_for >= FAILURE_PATIENCE {
+            if failed_for >= FAILURE_PATIENCE || why.is_lasting {
                 self.update(|progress| progress.failure = Some(diagnostic(&why)));
             }
             // While the source is closed, or no database is open, each second counts.
@@ -183,16 +188,22 @@ impl Worker {
             return self.advance(step, MigrationChange::GiveUp(diagnostic(why))).await;
         }
         let names = (self.database.clone(), self.id);
-        let job =
-            match Job::new(self.parts.clone(), names, None, migration.excluded_extensions.clone())
-                .await
-            {
-                // The address is dropped last, and nothing was begun if it has never arrived here.
-                Err(_) if self.is_ending_without_address(migration).await? => {
-                    return self.advance(step, MigrationChange::End(None)).await;
-                }
-                job => job?,
-            };
+        let job = match Job::new(self.parts.clone(), names, None, Exclusions::of(migration)).await {
+            // The address is dropped last, and nothing was begun if it has never arrived here.
+            Err(_) if self.is_ending_without_address(migration).await? => {
+                return self.advance(step, MigrationChange::End(None)).await;
+            }
+            job => job?,
+        };
+        if !self.is_converted {
+            let converted = Box::pin(job.convert_earlier()).await;
+            self.is_converted = converted.is_ok();
+            // These stages end even if the source is gone.
+            use MigrationStage::{Cancelling, Decided, Opened};
+            if !matches!(migration.stage, Decided | Opened | Cancelling) {
+                converted?;
+            }
+        }
         if migration.stage == MigrationStage::Finishing {
             return self.finish(&job, migration).await;
         }
@@ -225,36 +236,44 @@ impl Worker {
                 attend(job).await
             }
             S::Resuming => {
-                let has_changed = resume(job, step).await?;
+                let has_changed = resume(job, migration).await?;
                 if has_changed {
                     self.comparison = Comparison::default();
                 }
                 Ok(MigrationChange::Resumed { has_changed })
             }
-            S::Replicating => self.replicate(job, migration).await,
+            S::Replicating => tokio::select! {
+                change = Box::pin(self.replicate(job, migration)) => change,
+                never = Box::pin(tidy_source(job, step)) => match never {},
+            },
             S::Reopening => reopen(job, step).await.map(|()| MigrationChange::Reopened),
             S::Decided | S::Opened => match job.open(migration).await? {
                 Some(why) => Ok(MigrationChange::GiveUp(diagnostic(why))),
                 None if migration.stage == S::Decided => Ok(MigrationChange::Open),
                 None => {
                     job.analyze_rest().await?;
-                    self.end(job, async { job.unpublish(&job.source().await?, step).await }.await)
-                        .await
+                    let cleaned = async { job.unpublish(&job.source().await?, step).await }.await;
+                    self.end(job, migration, cleaned).await
                 }
             },
-            S::Cancelling => self.end(job, job.restore_source(step).await).await,
+            S::Cancelling => self.end(job, migration, job.restore_source(step).await).await,
             S::Finishing | S::Pausing | S::Done | S::Cancelled => std::future::pending().await,
         }
     }
 
     /// `cleaned` is the result of the work at the source.
-    async fn end(&self, job: &Job, cleaned: Result<()>) -> Result<MigrationChange> {
+    async fn end(
+        &self,
+        job: &Job,
+        migration: &Migration,
+        cleaned: Result<()>,
+    ) -> Result<MigrationChange> {
         let has_waited = self.failing.is_some_and(|(_, since)| since.elapsed() >= CLEANUP_PATIENCE);
         let failure = match cleaned {
             Err(why) if !has_waited => return Err(why),
             cleaned => cleaned.err().map(diagnostic),
         };
-        job.clean_target().await?;
+        job.clean_target(migration.stage == MigrationStage::Opened).await?;
         job.admin()
             .await?
             .run(&format!("DROP SUBSCRIPTION IF EXISTS {}_source", job.name()))
@@ -263,24 +282,45 @@ impl Worker {
     }
 
     async fn replicate(&mut self, job: &Job, migration: &Migration) -> Result<MigrationChange> {
-        if job.subscription_oid(&job.admin().await?).await?.is_none() {
-            job.show("all tables are copied in the pause".to_owned());
-            return if migration.is_compared {
-                std::future::pending().await
-            } else {
-                Ok(MigrationChange::Compared)
-            };
+        let target = job.target().await?;
+        if migration.is_compared && Fact::PauseMs.get(&target).await?.is_none() {
+            return Ok(MigrationChange::Differs);
         }
-        let (comparison, failing) = (&mut self.comparison, &mut self.failing);
-        let work = async {
-            if migration.is_compared {
-                comparison.forget(&[job.follow_source().await?]);
-                return Ok(MigrationChange::Differs);
-            }
-            job.copy_and_compare(comparison, migration.step)
+        let rehearse = async || {
+            Box::pin(job.rehearse(migration, Duration::MAX))
                 .await
                 .map(|()| MigrationChange::Compared)
         };
+        if job.subscription_oid(&target).await?.is_none() {
+            if !migration.is_compared {
+                return rehearse().await;
+            }
+            job.show("all tables are copied in the pause".to_owned());
+            return std::future::pending().await;
+        }
+        let source = job.source().await?;
+        if job.has_left_timeline(&source, &target).await? {
+            if migration.is_compared {
+                return Ok(MigrationChange::Differs);
+            }
+            tracing::warn!(
+                "comparing {} again, because the source may have failed over",
+                job.database
+            );
+            self.comparison = Comparison::default();
+            Box::pin(job.follow_timeline(&source, &target)).await?;
+        }
+        drop((source, target));
+        let (comparison, failing) = (&mut self.comparison, &mut self.failing);
+        let work = Box::pin(async {
+            if migration.is_compared {
+                comparison.forget(&job.follow_source().await?);
+                return Ok(MigrationChange::Differs);
+            }
+            job.copy_and_compare(comparison, migration.step).await?;
+            job.build_indexes().await?;
+            rehearse().await
+        });
         // This step has no end of its own, so a failure is over when it has not recurred for a while.
         let forget_failure = async {
             sleep(crate::watch::WORKER_PATIENCE * 2).await;
@@ -296,7 +336,7 @@ impl Worker {
         };
         let damaged: Vec<String> = tokio::select! {
             change = work => return change,
-            damaged = job.until_workers_fail() => damaged?,
+            damaged = job.until_workers_fail(migration.step) => damaged?,
             never = forget_failure => never,
         };
         // The comparison has found these tables equal, so something else has changed one of them here.
@@ -319,7 +359,7 @@ impl Worker {
         let prepared = tokio::select! {
             () = self.until_moved(migration.step) => return Ok(()),
             prepared = Box::pin(job.prepare_pause(migration)) => prepared,
-            failed = job.until_subscription_fails() => Err(failed),
+            failed = job.until_subscription_fails(migration.step) => Err(failed),
         };
         let prepared = match prepared {
             Ok(prepared) => prepared,
@@ -353,26 +393,19 @@ impl Worker {
 
 impl Job {
     fn too_long(&self, limit: Duration) -> MigrationError {
-        let doing = self
-            .node
-            .observations
-            .migrations
-            .lock()
-            .get(&self.database)
-            .map(|progress| progress.text.clone());
         let limit = howdah_core::message::duration(limit);
         error(format!(
             "the pause has reached its limit of {limit} while {}; --max-pause permits more",
-            doing.unwrap_or_default()
+            self.shown()
         ))
     }
 
-    async fn until_subscription_fails(&self) -> MigrationError {
+    async fn until_subscription_fails(&self, step: u32) -> MigrationError {
         let failed = async {
             if self.subscription_oid(&self.admin().await?).await?.is_none() {
                 return std::future::pending().await;
             }
-            self.until_workers_fail().await
+            self.until_workers_fail(step).await
         };
         failed.await.err().unwrap_or_else(|| error("the subscription cannot apply a change"))
     }

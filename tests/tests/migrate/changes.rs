@@ -4,7 +4,6 @@
 
 use anyhow::{Result, ensure};
 use howdah_tests::cluster::printed;
-use howdah_tests::wait_for;
 
 use super::failures::complete;
 use super::source::Source;
@@ -12,7 +11,12 @@ use super::{check_refusal, cluster, finish, here};
 
 const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY, n int)";
 /// Each follows the comparison, and leaves the dump of the schema as it was.
-const CHANGES: [(&str, &str); 4] = [
+const CHANGES: [(&str, &str); 5] = [
+    (
+        "swapped",
+        "ALTER TABLE t RENAME n TO m; ALTER TABLE t RENAME id TO n; ALTER TABLE t RENAME m TO id; INSERT INTO t VALUES (8, 9); \
+         COMMIT; ALTER TABLE t RENAME n TO m; ALTER TABLE t RENAME id TO n; ALTER TABLE t RENAME m TO id",
+    ),
     ("rewritten", "ALTER TABLE t ALTER n TYPE int USING n * 100"),
     (
         "truncated",
@@ -33,6 +37,12 @@ const LOGGED_DDL: &str = "CREATE TABLE ddl (tag text); CREATE FUNCTION log_ddl()
 const UNQUALIFIED: &str = "CREATE FUNCTION one() RETURNS int LANGUAGE sql AS 'SELECT 1'; \
     CREATE FUNCTION is_valid(int) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RETURN $1 >= one(); END'; \
     ALTER TABLE orders ADD CHECK (is_valid(n)); INSERT INTO orders (n) VALUES (1)";
+/// The last row violates the constraint, after the worker has lasted for a while.
+const FAILS_LATE: &str = "CREATE FUNCTION is_valid(text) RETURNS bool LANGUAGE sql AS 'SELECT true'; \
+    CREATE TABLE mails (id int PRIMARY KEY, address text CHECK (is_valid(address)), body text); \
+    INSERT INTO mails SELECT g, g || '@', repeat('x', 200) FROM generate_series(1, 20000) g; INSERT INTO mails VALUES (0, 'none'); \
+    CREATE OR REPLACE FUNCTION is_valid(text) RETURNS bool LANGUAGE plpgsql AS \
+    $$BEGIN IF $1 = 'none' THEN PERFORM pg_sleep(5); END IF; RETURN $1 LIKE '%@'; END$$";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_that_changes_without_replication_is_copied_again() -> Result<()> {
@@ -57,14 +67,18 @@ async fn a_table_that_changes_without_replication_is_copied_again() -> Result<()
     source.check_no_slot()?;
 
     source.create("unqualified", UNQUALIFIED)?;
-    check_refusal(&mut source.migrate(&cluster, "unqualified"), "function one() does not exist")?;
-    let remedy = "BEGIN READ WRITE; ALTER FUNCTION is_valid SET search_path = public; COMMIT";
-    source.sql("unqualified", remedy)?;
-    here(&cluster, "unqualified", remedy).await?;
-    wait_for("the copy", || async { printed(&mut source.migrate(&cluster, "unqualified")) })
-        .await?;
+    printed(&mut source.migrate(&cluster, "unqualified"))?;
     printed(&mut finish(&cluster, "unqualified"))?;
     ensure!(here(&cluster, "unqualified", "SELECT count(*) FROM orders").await? == "1");
+    source.check_moved(&cluster, "unqualified").await?;
+
+    source.create("failing", FAILS_LATE)?;
+    check_refusal(&mut source.migrate(&cluster, "failing"), "mails_address_check")?;
+    ensure!(here(&cluster, "failing", "SELECT pg_relation_size('mails')").await? == "0");
+    source.sql("failing", "DELETE FROM mails WHERE id = 0")?;
+    printed(&mut source.migrate(&cluster, "failing"))?;
+    printed(&mut finish(&cluster, "failing"))?;
+    source.check_moved(&cluster, "failing").await?;
     cluster.passed();
     Ok(())
 }

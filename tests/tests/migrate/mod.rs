@@ -4,6 +4,8 @@ mod application;
 mod changes;
 mod failures;
 mod large;
+mod production;
+mod rehearsal;
 mod source;
 
 use std::process::Command;
@@ -131,9 +133,13 @@ async fn refusals_and_a_cancellation_leave_the_source_as_it_was() -> Result<()> 
     let migrate = || source.migrate(&cluster, "shop");
     check_refusal(migrate().env("PGPASSWORD", "wrong"), "check the password")?;
     let faults = [
-        ("ALTER ROLE admin NOREPLICATION", "ALTER ROLE admin REPLICATION"),
-        ("ALTER ROLE admin NOBYPASSRLS", "ALTER ROLE admin BYPASSRLS"),
-        ("ALTER TABLE keyless OWNER TO tester", "GRANT tester TO admin"),
+        ("ALTER ROLE admin NOREPLICATION", r#"ALTER ROLE "admin" REPLICATION"#),
+        ("ALTER ROLE admin NOBYPASSRLS", r#"ALTER ROLE "admin" BYPASSRLS"#),
+        ("ALTER TABLE keyless OWNER TO tester", r#"GRANT tester TO "admin""#),
+        (
+            "REVOKE pg_signal_backend FROM rds_superuser; CREATE ROLE web LOGIN",
+            r#"GRANT pg_signal_backend TO "admin""#,
+        ),
         (
             "ALTER ROLE admin SET statement_timeout = '1min'",
             "ALTER ROLE admin SET statement_timeout = 0",
@@ -174,6 +180,8 @@ async fn refusals_and_a_cancellation_leave_the_source_as_it_was() -> Result<()> 
     cluster.howdah(&["migrate", "--yes", "--cancel", "shop"])?;
     source.check_no_slot()?;
     drop(application);
+    let mut write = cluster.members[0].psql_command("BEGIN READ WRITE; DELETE FROM orders; COMMIT");
+    check_refusal(write.args(["-d", "shop"]), "this copy is incomplete")?;
     ensure!(
         source.dump(&cluster, "shop", &["--schema-only", "--create"])? == before,
         "the schema has changed"
@@ -185,7 +193,7 @@ async fn refusals_and_a_cancellation_leave_the_source_as_it_was() -> Result<()> 
     check_refusal(migrate().args(["--max-pause", "1min"]), "drop that database")?;
     here(&cluster, "postgres", "DROP DATABASE shop WITH (FORCE)").await?;
     let output = printed(migrate().args(["--max-pause", "1min"]))?;
-    ensure!(output.contains("admin in tester"), "{output}");
+    ensure!(output.contains("admin is in tester only at the source"), "{output}");
     here(&cluster, "postgres", "GRANT tester TO admin").await?;
     printed(&mut finish(&cluster, "shop"))?;
     source.check_moved(&cluster, "shop").await?;

@@ -101,7 +101,44 @@ async fn each_level_permits_its_statements_and_no_others() -> Result<()> {
     ensure!(sql(WRITER, "DELETE FROM old").is_err() && sql("c", "SELECT 1").is_err());
     sql(WRITER, "TABLE old; DELETE FROM later")?;
     a_table_is_being_altered(&cluster, leader).await?;
+    no_role_has_more_or_less_than_its_level(&cluster, leader)?;
     cluster.check_logs()
+}
+
+fn no_role_has_more_or_less_than_its_level(cluster: &Cluster, leader: &Member) -> Result<()> {
+    let sql = |role: &str, sql: &str| {
+        printed(program(cluster, leader, "psql", role).args(["-XAtc", sql]))
+    };
+    let file = |schemas: &str| {
+        format!(
+            "roles: {{migrator: {{password: p, in_roles: [shop], createrole: true}}}}\n\
+             databases: {{shop: {{owner: shop, access: {{r: read}}, schemas: {{{schemas}}}}}}}"
+        )
+    };
+    let with_staging = file("staging: {access: {c: write}}");
+    apply(cluster, &with_staging)?;
+    sql("migrator", "CREATE TABLE staging.prices (); CREATE ROLE tenant")?;
+    sql("r", "TABLE staging.prices")?;
+    ensure!(apply(cluster, &with_staging)?.contains("nothing was changed"));
+    sql("migrator", "DROP ROLE tenant; ALTER TABLE staging.prices SET SCHEMA public")?;
+    let may_delete = "SELECT has_table_privilege('c', 'public.prices', 'DELETE')";
+    ensure!(sql("shop", may_delete)? == "t");
+    sql(
+        "shop",
+        r#"GRANT UPDATE (id) ON old TO "shop:read"; GRANT SELECT ON old TO "shop:read" WITH GRANT OPTION"#,
+    )?;
+    sql("r", "GRANT SELECT ON old TO stranger")?;
+    apply(cluster, &with_staging)?;
+    ensure!(sql("shop", may_delete)? == "f");
+    ensure!(sql("r", "UPDATE old SET id = 1").is_err());
+    ensure!(
+        sql("r", "SELECT has_table_privilege('stranger', 'old', 'SELECT') FROM old LIMIT 1")?
+            != "t"
+    );
+    sql("c", "SELECT")?;
+    apply(cluster, &file(""))?;
+    ensure!(sql("c", "SELECT").is_err(), "the level in the schema has remained");
+    sql("r", "TABLE prices").map(drop)
 }
 
 async fn a_table_is_being_altered(cluster: &Cluster, leader: &Member) -> Result<()> {

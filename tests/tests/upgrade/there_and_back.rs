@@ -146,8 +146,9 @@ async fn undo_needs_no_leader(cluster: &mut Cluster) -> Result<()> {
     cluster.howdah(&["edit-config", "-p", "log_connections=authentication", "--dry-run"])?;
     damaged_old_data_is_refused(cluster)?;
     let old = cluster.leader().await?;
+    // Without its standbys, the leader accepts no writes.
     for index in (0..3).filter(|index| *index != old).chain([old]) {
-        cluster.fence(&cluster.members[index].name, true).await?;
+        cluster.fence_via(old, &cluster.members[index].name, true).await?;
     }
     expect(cluster, &["--undo"], 0, "accepts writes with PostgreSQL 16")?;
     let keeper = cluster.leader().await?;

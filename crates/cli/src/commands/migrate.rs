@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use howdah_core::cluster::migration::{Migration, MigrationStage};
 use howdah_core::message::{precise_duration, size};
+use howdah_core::text::shell_option;
 use howdah_core::{OperationError, millis};
 use howdah_migration::{Conninfo, REOPEN_BY_HAND, WAY_BACK, removal_by_hand, way_back_slot};
 use howdah_rpc::control::migrate_request::Action;
@@ -42,13 +43,16 @@ pub struct MigrateArgs {
     /// Do not create this extension, such as a provider's own; can be repeated
     #[arg(long, value_name = "NAME", conflicts_with_all = ["finish", "cancel"])]
     pub exclude_extension: Vec<String>,
+    /// Leave out this object, as the dry run names it, or as [SCHEMA.]NAME; can be repeated
+    #[arg(long, value_name = "OBJECT", conflicts_with_all = ["finish", "cancel"])]
+    pub exclude: Vec<String>,
     /// Open the source again if writes would pause for longer, such as 90s or 3min (default: proxy.hold_timeout)
     #[arg(long, value_name = "DURATION", value_parser = super::upgrade::pause, conflicts_with = "cancel")]
     pub max_pause: Option<Duration>,
     /// With --finish: let the source subscribe to the new database
     #[arg(long, conflicts_with_all = ["source", "cancel"])]
     pub way_back: bool,
-    /// Check everything, predict the pause, and change nothing
+    /// Check everything, try the schema on a private server, and change nothing
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation
@@ -101,13 +105,14 @@ impl MigrateArgs {
             max_pause_ms: self.max_pause.map_or(0, millis),
             way_back: self.way_back,
             excluded_extensions: self.exclude_extension.clone(),
+            excluded_objects: self.exclude.clone(),
         })
     }
 
     /// What an operator must know to confirm the action.
     fn question(&self) -> String {
         if self.source.is_some() {
-            return "This creates the schema and the publication howdah_migration and a slot at the source. The slot keeps WAL until \
+            return "This creates the publication howdah_migration and a slot at the source. The slot keeps WAL until \
                     --finish or --cancel. Do not change the source's schema until then."
                 .to_owned();
         }
@@ -275,15 +280,17 @@ fn ending(
             let mut next =
                 "The leader keeps trying, and `howdah list` shows how far it is.".to_owned();
             if migration.stage != MigrationStage::Decided {
-                next += &format!(" `howdah migrate --cancel {database}` gives up.");
+                next +=
+                    &format!(" `howdah migrate {}` gives up.", shell_option("--cancel", database));
             }
             (false, format!("{} has failed: {}\n{next}", migration.stage_text(), state.failure))
         }
         MigrationStage::Replicating if migration.is_compared && !state.progress.is_empty() => (
             true,
             format!(
-                "{}\nTo move the application, run `howdah migrate --finish {database}`.",
-                state.progress
+                "{}\nTo move the application, run `howdah migrate {}`.",
+                state.progress,
+                shell_option("--finish", database)
             ),
         ),
         _ => return None,

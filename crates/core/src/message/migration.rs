@@ -12,7 +12,7 @@ impl Migration {
                 "ready for `howdah migrate --finish`"
             }
             MigrationStage::Replicating => "copying and comparing the tables",
-            MigrationStage::Finishing => "refreshing materialized views and statistics",
+            MigrationStage::Finishing => "rehearsing the pause, and refreshing materialized views",
             MigrationStage::Pausing => "the source accepts no writes; copying the rest",
             MigrationStage::Reopening => "opening the source again",
             MigrationStage::Decided => "opening the database here",

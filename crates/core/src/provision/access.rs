@@ -15,6 +15,7 @@ const MAX_NAME_BYTES: usize = 63;
 const POOLER_ROLE: &str = "howdah_pooler";
 /// A warning names this many roles.
 const NAMED_ROLES: usize = 10;
+const NAMED_OBJECTS: usize = 3;
 
 /// Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -99,6 +100,8 @@ pub struct Rights {
     pub sessions: BTreeMap<String, u64>,
     /// `None` if the groups have all their privileges.
     pub missing: Option<MissingGrants>,
+    /// The objects on which each group has a privilege beyond its level.
+    pub excess: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +133,8 @@ pub enum AccessChange {
         from: Option<AccessLevel>,
         to: Option<AccessLevel>,
     },
+    /// Revokes from each group what exceeds its level on these objects.
+    RevokeExcess(BTreeMap<String, Vec<String>>),
     /// Revokes `CREATE` on the schema `public` from everyone but the owner of the database.
     ClosePublicSchema {
         is_new: bool,
@@ -248,6 +253,9 @@ impl Database {
         let mut levels = level_changes(name, &wanted, known.groups);
         levels.sort_by_key(|change| matches!(change, AccessChange::SetLevel { to: None, .. }));
         changes.extend(levels);
+        if !present.excess.is_empty() {
+            changes.push(AccessChange::RevokeExcess(present.excess.clone()));
+        }
         if self.access.is_some() && present.is_public_writable {
             changes.push(AccessChange::ClosePublicSchema { is_new: !present.exists });
         }
@@ -260,12 +268,13 @@ impl Database {
         changes
     }
 
-    /// The owners of the schemas must be able to connect, even if they are not listed.
-    fn wanted_levels(
-        &self,
-        present: &Rights,
+    /// The owners of the schemas must be able to connect, even if they are not listed. With `access` for the database, no role has a
+    /// level in a schema without that key.
+    fn wanted_levels<'a>(
+        &'a self,
+        present: &'a Rights,
         known: &KnownRoles<'_>,
-    ) -> Vec<(Option<&str>, Access)> {
+    ) -> Vec<(Option<&'a str>, Access)> {
         let mut wanted: Vec<_> =
             self.places_with_access().map(|(schema, access)| (schema, access.clone())).collect();
         if let Some((None, access)) = wanted.last_mut() {
@@ -278,6 +287,11 @@ impl Database {
                     access.entry(owner.to_owned()).or_insert(AccessLevel::Connect);
                 }
             }
+            let lacks_key = |name: &&String| {
+                self.schemas.get(*name).is_none_or(|schema| schema.access.is_none())
+            };
+            let others = present.schemas.keys().filter(lacks_key);
+            wanted.extend(others.map(|name| (Some(name.as_str()), Access::new())));
         }
         wanted
     }
@@ -374,6 +388,9 @@ impl AccessChange {
                     None => format!("end the access of {role} to {place}"),
                 }
             }
+            Self::RevokeExcess(_) => {
+                format!("revoke what exceeds the levels in database {database}")
+            }
             Self::ClosePublicSchema { .. } => {
                 format!("let only the owner create objects in {}", place(database, Some("public")))
             }
@@ -390,6 +407,20 @@ impl AccessChange {
                     "role {role} loses the level {} in {}",
                     from.name(),
                     place(database, schema.as_deref())
+                ))
+            }
+            Self::RevokeExcess(excess) => {
+                let of_group = |(group, objects): (&String, &Vec<String>)| {
+                    let named = objects.len().min(NAMED_OBJECTS);
+                    let others = objects.len() - named;
+                    let more =
+                        if others > 0 { format!(" and {others} more") } else { String::new() };
+                    format!("{group} on {}{more}", objects[..named].join(", "))
+                };
+                let groups = Vec::from_iter(excess.iter().take(NAMED_ROLES).map(of_group));
+                Some(format!(
+                    "these groups lose privileges in database {database} that exceed their level: {}",
+                    groups.join("; ")
                 ))
             }
             Self::ClosePublicSchema { is_new: false } => Some(format!(

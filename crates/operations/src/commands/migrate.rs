@@ -1,6 +1,5 @@
 //! Checks a request of `howdah migrate`, and records it. The leader's worker does the rest.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use howdah_core::cluster::command::AdvanceMigration;
@@ -9,7 +8,7 @@ use howdah_core::cluster::operation::{Operation, OperationError, Success};
 use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::text::Diagnostic;
 use howdah_core::{WallTime, millis};
-use howdah_migration::{Assessment, Conninfo, Job};
+use howdah_migration::{Assessment, Beginning, Conninfo, Exclusions, Job};
 use howdah_node::NodeHandle;
 use howdah_rpc::control::migrate_request::Action;
 use howdah_rpc::control::{Check, MigrateRequest, MigrateResponse};
@@ -18,6 +17,8 @@ use crate::local::Local;
 use crate::runner::{ForAudit, Perform, Run};
 
 const MAX_NAME_BYTES: usize = 63;
+/// That of a function includes its arguments.
+const MAX_OBJECT_BYTES: usize = 1000;
 const MAX_EXCLUDED: usize = 100;
 
 pub(super) struct Migrate {
@@ -72,7 +73,7 @@ impl Migrate {
         &self,
         id: u32,
         conninfo: Option<Conninfo>,
-        excluded: BTreeSet<String>,
+        excluded: Exclusions,
     ) -> Result<Job, OperationError> {
         let postgres = self.local.postgres.clone().ok_or(OperationError::NoLeader)?;
         let job = Job::new(
@@ -85,7 +86,7 @@ impl Migrate {
     }
 
     fn check_names(&self) -> Result<(), OperationError> {
-        let MigrateRequest { database, excluded_extensions, .. } = &self.request;
+        let MigrateRequest { database, excluded_extensions, excluded_objects, .. } = &self.request;
         let is_invalid =
             |name: &String| name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains('\0');
         if is_invalid(database)
@@ -93,6 +94,12 @@ impl Migrate {
             || excluded_extensions.len() > MAX_EXCLUDED
         {
             return Err(self.refusal(format!("a name must have 1 to {MAX_NAME_BYTES} bytes")));
+        }
+        let is_invalid = |name: &String| name.len() > MAX_OBJECT_BYTES || name.contains('\0');
+        if excluded_objects.len() > MAX_EXCLUDED || excluded_objects.iter().any(is_invalid) {
+            return Err(self.refusal(format!(
+                "--exclude takes up to {MAX_EXCLUDED} names of {MAX_OBJECT_BYTES} bytes; exclude a whole schema instead"
+            )));
         }
         if ["postgres", "template0", "template1"].contains(&database.as_str()) {
             return Err(self.refusal(format!(
@@ -120,29 +127,40 @@ impl Migrate {
                 self.local.node.state().admit(ActivityRequest::Migrate)?;
                 let conninfo = Conninfo::parse(text).map_err(|why| self.refusal(why))?;
                 let id = running.map_or_else(rand::random, |migration| migration.id);
-                let excluded_extensions = match running
-                    .filter(|migration| migration.stage != MigrationStage::Preparing)
-                {
-                    Some(migration) => migration.excluded_extensions.clone(),
-                    None => self.request.excluded_extensions.iter().cloned().collect(),
+                let named = Exclusions {
+                    extensions: self.request.excluded_extensions.iter().cloned().collect(),
+                    objects: self.request.excluded_objects.iter().cloned().collect(),
                 };
-                let job = self.job(id, Some(conninfo), excluded_extensions.clone()).await?;
-                let limit = (self.max_pause(), self.request.max_pause_ms > 0);
-                let mut found = job.assess_beginning(limit, running).await.map_err(failed)?;
-                let Some(migration) = running else {
-                    return Ok((
-                        found,
-                        MigrationChange::Begin { id, excluded_extensions },
-                        Some(job),
+                let prepared =
+                    running.filter(|migration| migration.stage != MigrationStage::Preparing);
+                let excluded = prepared.map_or_else(|| named.clone(), Exclusions::of);
+                if !named.objects.is_subset(&excluded.objects) {
+                    return Err(self.refusal(
+                        "the schema is copied already, so --exclude cannot change; cancel the migration, and begin again",
                     ));
+                }
+                let job = self.job(id, Some(conninfo), excluded.clone()).await?;
+                let beginning = Beginning {
+                    max_pause: self.max_pause(),
+                    has_limit: self.request.max_pause_ms > 0,
+                    tries_schema: self.request.dry_run && prepared.is_none(),
+                    running,
+                };
+                let mut found = job.assess_beginning(&beginning).await.map_err(failed)?;
+                let Exclusions { extensions: excluded_extensions, objects: excluded_objects } =
+                    excluded;
+                let Some(migration) = running else {
+                    let begin =
+                        MigrationChange::Begin { id, excluded_extensions, excluded_objects };
+                    return Ok((found, begin, Some(job)));
                 };
                 job.assess_changes(migration, &mut found).await.map_err(failed)?;
-                Ok((found, MigrationChange::Repeat { excluded_extensions }, Some(job)))
+                let repeat = MigrationChange::Repeat { excluded_extensions, excluded_objects };
+                Ok((found, repeat, Some(job)))
             }
             Some(Action::Finish(_)) => {
                 let (migration, has_way_back) = (running.ok_or_else(none)?, self.request.way_back);
-                let job =
-                    self.job(migration.id, None, migration.excluded_extensions.clone()).await?;
+                let job = self.job(migration.id, None, Exclusions::of(migration)).await?;
                 let found = job
                     .assess_end(migration, self.max_pause(), has_way_back)
                     .await
@@ -157,20 +175,18 @@ impl Migrate {
                 ))
             }
             Some(Action::Cancel(_)) | None => {
-                let mut found = Assessment::default();
-                let is_late = matches!(
-                    running.ok_or_else(none)?.stage,
-                    MigrationStage::Decided | MigrationStage::Opened
-                );
-                found.check(
-                    "the database has not moved yet",
-                    "",
-                    is_late.then(|| "it has; see \"The way back\" in docs/migrate.md".to_owned()),
-                );
-                Ok((found, MigrationChange::Cancel, None))
+                Ok((assess_cancel(running.ok_or_else(none)?), MigrationChange::Cancel, None))
             }
         }
     }
+}
+
+fn assess_cancel(migration: &Migration) -> Assessment {
+    let mut found = Assessment::default();
+    let is_late = matches!(migration.stage, MigrationStage::Decided | MigrationStage::Opened);
+    let remedy = "it has; see \"The way back\" in docs/migrate.md";
+    found.check("the database has not moved yet", "", is_late.then(|| remedy.to_owned()));
+    found
 }
 
 impl Perform for Migrate {

@@ -7,9 +7,10 @@ use howdah_core::provision::access::{
     present_levels,
 };
 use howdah_core::provision::{Database, ObjectChange, Objects};
-use howdah_pgdata::session::{Session, SessionError, identifier, literal};
+use howdah_pgdata::session::{Session, SessionError, get, identifier, literal};
 
-use super::rights::{self, GROUP_COMMENT, Grant};
+use super::privileges::{self, Grant, Levels};
+use super::rights::{self, GROUP_COMMENT};
 use super::{ProvisionError, STATEMENT_LIMIT, Work};
 
 /// A migration that stays open must not hold up the other tables. The end of the work waits for the disk and the standbys.
@@ -67,12 +68,14 @@ impl Work<'_> {
             let rights = if present.databases.contains_key(name) {
                 let session = self.session_in(name).await?;
                 let rights = rights::read(&session).await?;
-                let mut grants =
-                    rights::missing(&session, (name, database), (&rights, &known), true).await?;
-                grants.extend(
-                    rights::missing(&session, (name, database), (&rights, &known), false).await?,
-                );
-                Rights { missing: rights::counted(&grants), ..rights }
+                let levels = Levels::new((name, database), &self.wanted.roles, &rights, &known);
+                let (later, mut all) =
+                    (levels.compare(&session, true).await?, levels.compare(&session, false).await?);
+                all.missing.extend(later.missing);
+                all.excess.extend(later.excess);
+                let (missing, excess) =
+                    (privileges::counted(&all.missing), privileges::by_group(&all.excess));
+                Rights { missing, excess, ..rights }
             } else {
                 let owner = self.reserved.first().copied().unwrap_or_default().to_owned();
                 Rights { owner, is_open: true, ..Rights::default() }
@@ -101,15 +104,19 @@ impl Work<'_> {
         present: &Objects,
     ) -> Result<Vec<String>, SessionError> {
         let sql = match change {
-            AccessChange::GrantOnObjects(_) => return self.grant_on_objects(database, present).await,
+            AccessChange::GrantOnObjects(_) => return self.change_privileges(database, present, false).await,
+            AccessChange::RevokeExcess(_) => return self.change_privileges(database, present, true).await,
             AccessChange::CreateGroups { schema } => {
-                let existing = rights::groups(&self.session).await?;
                 let schema = schema.as_deref();
-                let groups = AccessLevel::all_in(schema).iter().map(|level| group_name(database, schema, *level));
+                let groups = Vec::from_iter(AccessLevel::all_in(schema).iter().map(|level| group_name(database, schema, *level)));
+                let missing = "SELECT name FROM unnest($1::text[]) name WHERE to_regrole(quote_ident(name)) IS NULL";
                 let create = |group: String| {
                     format!("CREATE ROLE {0}; COMMENT ON ROLE {0} IS {1};", identifier(&group), literal(GROUP_COMMENT))
                 };
-                groups.filter(|group| !existing.contains_key(group)).map(create).collect()
+                for row in self.session.query(missing, &[&groups]).await? {
+                    self.session.execute(&create(get(&row, 0, "a group")?)).await?;
+                }
+                return Ok(Vec::new());
             }
             AccessChange::SetLevel { role, schema, from, to } => {
                 let schema = schema.as_deref();
@@ -139,22 +146,23 @@ impl Work<'_> {
     }
 
     /// Each object has a transaction of its own, because an open `GRANT` makes the application's `ALTER TABLE` fail.
-    async fn grant_on_objects(
+    async fn change_privileges(
         &self,
         name: &str,
         present: &Objects,
+        revokes: bool,
     ) -> Result<Vec<String>, SessionError> {
         let Some(database) = self.wanted.databases.get(name) else { return Ok(Vec::new()) };
-        let (roles, groups) = (self.roles_after(present), Groups::new());
+        let (roles, groups) = (self.roles_after(present), rights::groups(&self.session).await?);
         let known = KnownRoles { roles: &roles, groups: &groups, own: self.reserved };
         let session = self.session_in(name).await?;
         let rights = rights::read(&session).await?;
         session.execute(FOR_GRANTS).await?;
         let mut locked = Vec::new();
-        for are_defaults in [true, false] {
-            let grants =
-                rights::missing(&session, (name, database), (&rights, &known), are_defaults)
-                    .await?;
+        let levels = Levels::new((name, database), &self.wanted.roles, &rights, &known);
+        for is_later in [true, false] {
+            let differences = levels.compare(&session, is_later).await?;
+            let grants = if revokes { differences.excess } else { differences.missing };
             let count = grants.len();
             for (index, grant) in grants.into_iter().enumerate() {
                 // This commit flushes the earlier ones, too.
@@ -162,7 +170,7 @@ impl Work<'_> {
                     session.execute("SET synchronous_commit = local").await?;
                 }
                 if locked.len() < MAX_LOCKED && !try_grant(&session, &grant).await? {
-                    locked.push(grant.object);
+                    locked.push(grant.name());
                 }
             }
             session.execute(FOR_GRANTS).await?;

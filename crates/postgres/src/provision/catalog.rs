@@ -9,10 +9,13 @@ use super::passwords::is_stored_as;
 use super::{STATEMENT_LIMIT, access, rights};
 use crate::local::LocalPostgres;
 
+/// Whether the membership `m` is a user's choice. Since version 16, PostgreSQL itself makes the creator of a role its administrator,
+/// and with `createrole_self_grant` also lets the creator grant it to itself.
+pub(super) const IS_CHOSEN: &str = "coalesce(((to_jsonb(m)->>'inherit_option')::bool OR (to_jsonb(m)->>'set_option')::bool) \
+    AND (m.grantor <> m.member OR m.member = 10 OR to_jsonb(m)->>'set_option' IS NULL), true)";
 /// The attributes are in the order of `ATTRIBUTES`.
 const ROLES: &str = "SELECT rolname::text, ARRAY[rolcanlogin, rolsuper, rolcreatedb, rolcreaterole, rolreplication, \
-    rolbypassrls, rolinherit], rolconnlimit, rolpassword, \
-    ARRAY(SELECT pg_get_userbyid(roleid)::text FROM pg_auth_members WHERE member = a.oid) FROM pg_authid a";
+    rolbypassrls, rolinherit], rolconnlimit, rolpassword";
 const DATABASES: &str = "SELECT datname::text, pg_get_userbyid(datdba)::text, pg_encoding_to_char(encoding)::text, \
     CASE WHEN datcollate = datctype THEN datcollate::text END FROM pg_database";
 
@@ -25,7 +28,10 @@ pub(super) async fn read(
     let mut present = Objects::default();
     // The key `access` describes these roles and their members.
     let groups = rights::groups(session).await?;
-    for row in session.query(ROLES, &[]).await? {
+    let roles = format!(
+        "{ROLES}, ARRAY(SELECT pg_get_userbyid(roleid)::text FROM pg_auth_members m WHERE member = a.oid AND {IS_CHOSEN}) FROM pg_authid a"
+    );
+    for row in session.query(&roles, &[]).await? {
         let name: String = get(&row, 0, "a role")?;
         if groups.contains_key(&name) {
             continue;

@@ -6,11 +6,12 @@
 mod access;
 mod catalog;
 mod passwords;
+mod privileges;
 mod rights;
 
 use std::time::Duration;
 
-use howdah_core::provision::access::AccessChange;
+use howdah_core::provision::access::{AccessChange, Rights};
 use howdah_core::provision::{Database, ObjectChange, Objects};
 use howdah_pgdata::roles::UNLOGGED;
 use howdah_pgdata::session::{Session, SessionError, get, identifier, literal};
@@ -19,7 +20,10 @@ use howdah_pgdata::versions;
 use crate::local::LocalPostgres;
 pub use catalog::export;
 pub use passwords::verifier;
+pub use rights::GROUP_COMMENT;
 
+/// The parameter with which a running migration marks the database and the roles that it has created.
+pub const MIGRATION_MARK: &str = "howdah.migration";
 /// How long a statement may make no progress. `CREATE DATABASE` can wait for a checkpoint.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(120);
 /// Time limit for the standbys to receive the changes.
@@ -83,6 +87,7 @@ pub async fn provision(
             && !postgres.probes.is_replicated(&work.session, PLANNING_LIMIT).await?;
         return Ok(if is_pending { vec![ObjectChange::Replicate] } else { changes });
     }
+    work.take_over_roles().await?;
     for change in &changes {
         work.make(change).await?;
     }
@@ -96,6 +101,20 @@ pub async fn provision(
         return Err(ProvisionError::NotReplicated);
     }
     Ok(changes)
+}
+
+/// Gives a database that was created again the levels that the members of its groups still have.
+pub async fn restore_levels(
+    postgres: &LocalPostgres,
+    name: &str,
+    reserved: &[&str],
+) -> Result<(), ProvisionError> {
+    let session = postgres.sessions.session_in(name, STATEMENT_LIMIT).await?;
+    let present = Rights { is_open: false, ..rights::read(&session).await? };
+    let mut database = Database::default();
+    access::describe(name, &mut database, &present, &rights::groups(&session).await?);
+    let wanted = Objects { databases: [(name.to_owned(), database)].into(), ..Objects::default() };
+    provision(postgres, &wanted, reserved, false).await.map(drop)
 }
 
 struct Work<'a> {
@@ -130,6 +149,22 @@ impl Work<'_> {
             }
         }
         self.rehearse(changes).await
+    }
+
+    /// A declared role no longer follows the source of the migration that has created it.
+    async fn take_over_roles(&self) -> Result<(), SessionError> {
+        let marked = format!(
+            "SELECT pg_get_userbyid(setrole)::text FROM pg_db_role_setting, unnest(setconfig) entry \
+             WHERE setdatabase = 0 AND starts_with(entry, '{MIGRATION_MARK}=')"
+        );
+        for role in catalog::names(&self.session, &marked).await? {
+            if self.wanted.roles.contains_key(&role) {
+                self.session
+                    .execute(&format!("ALTER ROLE {} RESET {MIGRATION_MARK}", identifier(&role)))
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     /// Changes the roles in a transaction, and rolls it back.
@@ -189,6 +224,17 @@ impl Work<'_> {
                     session.await?.for_long_work().await?.execute(&sql).await
                 }
                 ObjectChange::Revoke { role, group } => self.revoke(group, role).await,
+                // The role may be the group's administrator already, which a plain GRANT would leave as it is.
+                ObjectChange::Grant { role, .. }
+                    if versions::has_several_grantors(self.postgres.install().major) =>
+                {
+                    let inherits = self
+                        .wanted
+                        .roles
+                        .get(role)
+                        .is_none_or(|role| role.attributes.contains("inherit"));
+                    self.session.execute(&format!("{sql} WITH INHERIT {inherits}, SET TRUE")).await
+                }
                 _ => self.session.execute(&sql).await,
             }
         };
@@ -197,18 +243,24 @@ impl Work<'_> {
     }
 
     async fn revoke(&self, group: &str, role: &str) -> Result<(), SessionError> {
-        let sql = format!("REVOKE {} FROM {}", identifier(group), identifier(role));
+        let membership = format!("{} FROM {}", identifier(group), identifier(role));
         if !versions::has_several_grantors(self.postgres.install().major) {
-            return self.session.execute(&sql).await;
+            return self.session.execute(&format!("REVOKE {membership}")).await;
         }
         let query = format!(
-            "SELECT pg_get_userbyid(grantor)::text FROM pg_auth_members \
-             WHERE pg_get_userbyid(member) = {} AND pg_get_userbyid(roleid) = {}",
-            literal(role),
-            literal(group)
+            "SELECT pg_get_userbyid(grantor)::text, admin_option AND rolcreaterole FROM pg_auth_members m JOIN pg_authid a \
+             ON a.oid = member WHERE rolname = $1 AND pg_get_userbyid(roleid) = $2 AND {}",
+            catalog::IS_CHOSEN
         );
-        for grantor in catalog::names(&self.session, &query).await? {
-            self.session.execute(&format!("{sql} GRANTED BY {}", identifier(&grantor))).await?;
+        for row in self.session.query(&query, &[&role, &group]).await? {
+            let grant =
+                format!("{membership} GRANTED BY {}", identifier(get(&row, 0, "a grantor")?));
+            // The creator of a role stays its administrator.
+            let sql = match get(&row, 1, "an option")? {
+                true => format!("REVOKE INHERIT OPTION FOR {grant}; REVOKE SET OPTION FOR {grant}"),
+                false => format!("REVOKE {grant}"),
+            };
+            self.session.execute(&sql).await?;
         }
         Ok(())
     }
@@ -220,8 +272,10 @@ impl Work<'_> {
         let (changes, mut locked) = (self.access_changes(present).await?, Vec::new());
         for planned in &changes {
             let ObjectChange::Access { database, change } = planned else { continue };
-            // Until the groups may connect, the database must stay open.
-            if matches!(change, AccessChange::Close { .. }) && !locked.is_empty() {
+            // Until the groups have their privileges, no role loses any.
+            if matches!(change, AccessChange::Close { .. } | AccessChange::RevokeExcess(_))
+                && !locked.is_empty()
+            {
                 continue;
             }
             let made = self.change_access(database, change, present).await;
@@ -238,7 +292,11 @@ impl Work<'_> {
         }
         // The application can have created further tables meanwhile.
         let has_failed = |change: &ObjectChange| {
-            !matches!(change, ObjectChange::Access { change: AccessChange::GrantOnObjects(_), .. })
+            use AccessChange::{GrantOnObjects, RevokeExcess};
+            !matches!(
+                change,
+                ObjectChange::Access { change: GrantOnObjects(_) | RevokeExcess(_), .. }
+            )
         };
         let failed = self.access_changes(present).await?.into_iter().find(has_failed);
         failed.map_or(Ok(changes), |change| Err(ProvisionError::NoEffect(change)))

@@ -29,6 +29,17 @@ pub(super) async fn workshop(
     dir: PathBuf,
     port: u16,
 ) -> Result<Workshop, RequestError> {
+    workshop::unusable_path(&postgres.data_dir())?.map_or(Ok(()), |why| Err(failed(why)))?;
+    empty_workshop(postgres, to, dir, port).await
+}
+
+/// It needs no path that `pg_upgrade` can use.
+pub(super) async fn empty_workshop(
+    postgres: &LocalPostgres,
+    to: u32,
+    dir: PathBuf,
+    port: u16,
+) -> Result<Workshop, RequestError> {
     let shop = Workshop {
         dir,
         source: survey::source(postgres).await?,
@@ -37,7 +48,6 @@ pub(super) async fn workshop(
         socket_dir: postgres.context.config.socket_dir(),
         port,
     };
-    workshop::unusable_path(&postgres.data_dir())?.map_or(Ok(()), |why| Err(failed(why)))?;
     shop.clear().await?;
     postgres.upgrade.create_in_workshop(shop.dir.clone()).await?;
     Ok(shop)

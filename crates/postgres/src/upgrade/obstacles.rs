@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use howdah_core::Problem;
+use howdah_core::text::shell_path;
 use howdah_pgdata::data::control::ControlData;
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::session::{Session, SessionError, Slot};
@@ -11,6 +12,7 @@ use howdah_pgdata::{slots, versions};
 use super::survey::{LIMIT, Needs, Survey, texts};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
+use crate::problems::own_settings::ARCHIVES;
 use crate::upgrade_files::file_name;
 
 /// The segments that wait for the archiver are archived while clients wait.
@@ -32,7 +34,7 @@ pub(super) async fn of_member(
         found.push(format!(
             "data checksums are {state}, unlike on the leader; run `howdah fence {me}`, there \
              `pg_checksums {option} -D {}`, and `howdah unfence {me}`",
-            data_dir.display()
+            shell_path(&data_dir)
         ));
     }
     found.extend(of_debian(&data_dir).map(|problem| problem.to_string()));
@@ -80,10 +82,8 @@ pub(super) async fn uses_archiver(
     postgres: &LocalPostgres,
     session: &Session,
 ) -> Result<bool, SessionError> {
-    let sql = "SELECT current_setting('archive_mode') <> 'off'
-        AND concat(current_setting('archive_command'), current_setting('archive_library', true)) <> ''";
     Ok(!postgres.context.cluster.has_own_archive()
-        && session.row(sql).await?.flag(0, "archiving")?)
+        && session.row(ARCHIVES).await?.flag(0, "archiving")?)
 }
 
 /// The number of files that wait for PostgreSQL's archiver.

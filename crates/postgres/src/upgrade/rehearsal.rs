@@ -15,7 +15,7 @@ use crate::upgrade_files::failed;
 use crate::upgrade_files::workshop::{self, Workshop};
 
 pub(super) const DIR: &str = "rehearsal";
-const PORT: u16 = 2;
+pub(super) const PORT: u16 = 2;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Rehearsal {
@@ -57,7 +57,7 @@ pub async fn with_empty_cluster<T>(
     .await
 }
 
-async fn in_private_dir<T>(
+pub(super) async fn in_private_dir<T>(
     postgres: &LocalPostgres,
     work: impl AsyncFnOnce(PathBuf) -> Result<T, RequestError>,
 ) -> Result<T, RequestError> {

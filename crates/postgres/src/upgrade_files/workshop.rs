@@ -180,9 +180,9 @@ impl Workshop {
         options: &str,
     ) -> Result<(), RequestError> {
         let options = format!(
-            "--options=-p {} -c listen_addresses= -k '{}' {options}",
+            "--options=-p {} -c listen_addresses= -k {} {options}",
             self.port,
-            self.socket_dir.display()
+            howdah_core::text::shell_path(&self.socket_dir)
         );
         let start = self.pg_ctl(install, data).arg("start").arg("--log=server.log").arg(options);
         let Err(why) = start.run(|_| ()).await else { return Ok(()) };

@@ -17,6 +17,9 @@ pub struct Migration {
     pub step: u32,
     pub stage: MigrationStage,
     pub excluded_extensions: BTreeSet<String>,
+    /// The other objects that are left out, as the operator has named them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub excluded_objects: BTreeSet<String>,
     /// The last epoch whose leader has taken over the subscription.
     pub attended_in: Epoch,
     /// Each replicated table was found equal, and no election has happened since.
@@ -57,9 +60,13 @@ pub enum MigrationChange {
     Begin {
         id: u32,
         excluded_extensions: BTreeSet<String>,
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        excluded_objects: BTreeSet<String>,
     },
     Repeat {
         excluded_extensions: BTreeSet<String>,
+        #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+        excluded_objects: BTreeSet<String>,
     },
     Finish {
         max_pause_ms: u64,
@@ -75,7 +82,7 @@ pub enum MigrationChange {
     },
     Attended,
     Compared,
-    /// The subscription cannot apply a change, so a table is not as the source has it.
+    /// A table may not be as the source has it.
     Differs,
     Pause,
     GiveUp(Diagnostic),
@@ -105,8 +112,9 @@ impl Migration {
         let is_proven = self.is_compared && self.attended_in == epoch;
         self.step = self.step.saturating_add(1);
         match (self.stage, change) {
-            (S::Preparing, C::Repeat { excluded_extensions }) => {
-                self.excluded_extensions = excluded_extensions
+            (S::Preparing, C::Repeat { excluded_extensions, excluded_objects }) => {
+                self.excluded_extensions = excluded_extensions;
+                self.excluded_objects = excluded_objects;
             }
             (S::Preparing, C::Prepared) => (self.stage, self.attended_in) = (S::Replicating, epoch),
             (S::Resuming | S::Replicating, C::Repeat { .. }) => self.stage = S::Resuming,

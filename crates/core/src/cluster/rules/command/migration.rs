@@ -36,12 +36,15 @@ impl Apply for AdvanceMigration {
             (MigrationChange::Begin { .. }, Some(known)) if known.is_running() => {
                 return Err(Rejection::Migrating(database));
             }
-            (MigrationChange::Begin { id, excluded_extensions }, _) => Migration {
-                id,
-                step: seen.saturating_add(1),
-                excluded_extensions,
-                ..Migration::default()
-            },
+            (MigrationChange::Begin { id, excluded_extensions, excluded_objects }, _) => {
+                Migration {
+                    id,
+                    step: seen.saturating_add(1),
+                    excluded_extensions,
+                    excluded_objects,
+                    ..Migration::default()
+                }
+            }
             (change, Some(mut migration)) => {
                 if !migration.advance(change, state, at) {
                     return Err(Rejection::MigrationChanged);
