@@ -60,7 +60,7 @@ pub async fn serve(
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
     let member = howdah_operations::local::Local { node: node.clone(), postgres };
-    let for_operators = Routes::new(ControlServer::new(ControlService { local: member.clone() }))
+    let for_operators = Routes::new(ControlServer::new(ControlService::new(member.clone())))
         .add_service(health)
         .add_service(reflection);
     let for_all = for_operators

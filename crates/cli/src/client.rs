@@ -9,11 +9,13 @@ use std::time::Duration;
 use howdah_config::{Config, HostPort, default_path};
 use howdah_core::level::PREVIOUS_LEVEL;
 use howdah_core::report::ClusterReport;
+use howdah_core::text::shell_path;
 use howdah_pki::{Paths, TlsStore, TokenClientTls, files, token};
 use howdah_rpc::access::Access;
 use howdah_rpc::channel::{self, root_cause};
 use howdah_rpc::control::StatusRequest;
 use howdah_rpc::control::control_client::ControlClient;
+use howdah_rpc::known_members::KnownMembers;
 use tokio::task::JoinSet;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -52,6 +54,14 @@ pub struct Endpoints {
     /// Certificates of the client and of the CA.
     pub access: Access,
     pub token: BearerToken,
+    /// The members that these addresses have last led to. Only a client with `--keys` writes this.
+    pub known: Option<(KnownMembers, Memory)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Memory {
+    Own,
+    OfProxy,
 }
 
 /// A token that is sent with each call.
@@ -89,7 +99,7 @@ impl BearerToken {
 impl Endpoints {
     /// Endpoints without a token.
     pub fn new(addresses: Vec<String>, access: Access) -> Self {
-        Self { addresses, access, token: BearerToken::default() }
+        Self { addresses, access, token: BearerToken::default(), known: None }
     }
 
     pub fn client(&self, address: &str) -> Result<Client, String> {
@@ -135,18 +145,19 @@ pub fn endpoints(global: &Global) -> Result<Endpoints, Failure> {
     if let Some(file) = &global.token_file {
         let (token, scope) = BearerToken::read(file)?;
         let access = token_access(global, config.as_ref(), scope.as_deref())?;
-        return Ok(Endpoints { addresses, access, token });
+        return Ok(Endpoints { addresses, access, token, known: None });
     }
     if let Some(dir) = &global.keys {
         let scope = config.as_ref().map(|config| config.scope.as_str());
-        return Ok(Endpoints::new(addresses, access_in_dir(dir, scope)?));
+        let known = Some((KnownMembers::new(dir, &addresses), Memory::Own));
+        return Ok(Endpoints { known, ..Endpoints::new(addresses, access_in_dir(dir, scope)?) });
     }
     if let Some(config) = proxy {
         // Anyone who can read `raft.password` can issue such a certificate.
-        return Ok(Endpoints::new(
-            addresses,
-            crate::proxy_machine::access(&config, howdah_pki::Role::Admin)?,
-        ));
+        let access = crate::proxy_machine::access(&config, howdah_pki::Role::Admin)?;
+        let known =
+            config.state_dir().map(|dir| (KnownMembers::new(&dir, &addresses), Memory::OfProxy));
+        return Ok(Endpoints { known, ..Endpoints::new(addresses, access) });
     }
     let Some(config) = config else { return Ok(Endpoints::new(addresses, Access::Insecure)) };
     // Through the agent's Unix socket, root and the user that runs howdah need no credentials.
@@ -236,7 +247,7 @@ pub fn access_in_dir(dir: &Path, scope: Option<&str>) -> Result<Access, Failure>
 
 fn how_to_renew(keys: &Path) -> String {
     let ca = ca_beside(keys).unwrap_or_else(|| "DIRECTORY_OF_THE_CA".into());
-    format!("renew it with `howdah pki renew {} --dir {}`", keys.display(), ca.display())
+    format!("renew it with `howdah pki renew {} --dir {}`", shell_path(keys), shell_path(ca))
 }
 
 /// The directory with the CA's key, if `howdah init` or `howdah pki issue` has created `keys` in its usual place.
@@ -297,7 +308,33 @@ fn rank(status: &ClusterReport, except: &str) -> [bool; 4] {
     ]
 }
 
+/// If none of the addresses answers, the members that are remembered for them are asked. A single address of `--endpoint` means
+/// that member, and not its cluster.
 async fn reach_except(endpoints: &Endpoints, except: &str) -> Result<Reached, Failure> {
+    let mut reached = ask_all(endpoints, except).await;
+    let names_cluster =
+        |(_, memory): &&(_, Memory)| *memory == Memory::OfProxy || endpoints.addresses.len() > 1;
+    let Some((known, memory)) = endpoints.known.as_ref().filter(names_cluster) else {
+        return reached;
+    };
+    if reached.is_err() {
+        let mut addresses = known.read();
+        addresses.retain(|address| !endpoints.addresses.contains(address));
+        reached = ask_all(&Endpoints { addresses, ..endpoints.clone() }, except).await.or(reached);
+    }
+    if let Ok(Reached { status, .. }) = &reached
+        && status.voters.has_quorum
+        && *memory == Memory::Own
+    {
+        // The directory of the keys may be read-only.
+        let _ = known.write(&Vec::from_iter(
+            status.all_members().map(|member| member.control_address.clone()),
+        ));
+    }
+    reached
+}
+
+async fn ask_all(endpoints: &Endpoints, except: &str) -> Result<Reached, Failure> {
     let mut requests = JoinSet::new();
     for (nth, address) in endpoints.addresses.iter().enumerate() {
         let address = address.clone();

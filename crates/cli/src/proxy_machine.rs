@@ -2,12 +2,14 @@
 
 use howdah_config::{SeparateProxyConfig, Sources, Warning};
 use howdah_pki::ca::CA_LIFETIME;
-use howdah_pki::{CertificateRequest, Identity, Paths, Role, TlsStore, derived};
+use howdah_pki::{CertificateRequest, Identity, Paths, Role, TlsStore, TlsStoreError, derived};
 use howdah_rpc::access::Access;
 
 use crate::args::Global;
 use crate::failure::Failure;
 use crate::own_files::{config_file, scratch_dir};
+
+pub(crate) const EXPIRED: &str = "the proxy's certificate has expired";
 
 pub(super) fn load(global: &Global) -> Result<(SeparateProxyConfig, Vec<Warning>), Failure> {
     load_for(global, None)
@@ -34,6 +36,13 @@ pub(crate) fn is_file_of_proxy(file: &std::path::Path) -> bool {
 /// With `raft.password`, the certificate gets this role.
 pub(crate) fn access(config: &SeparateProxyConfig, role: Role) -> Result<Access, Failure> {
     certificates(config, role).map_err(|why| Failure::Usage(format!("tls: {why}")))
+}
+
+pub(crate) fn has_expired(config: &SeparateProxyConfig) -> bool {
+    let paths = config.tls.clone().filter(|_| config.password.is_none());
+    paths.is_some_and(|paths| {
+        matches!(TlsStore::load(paths, Some(&config.scope)), Err(TlsStoreError::Expired { .. }))
+    })
 }
 
 fn certificates(

@@ -27,7 +27,7 @@ const SUBJECT: &str = "howdah CA of ";
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// Default lifetime of an issued certificate.
 pub const LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
-const LOCAL_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
+pub(crate) const LOCAL_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
 /// Certificates are backdated by this much, because the members' clocks can differ.
 pub(crate) const CLOCK_TOLERANCE: Duration = Duration::from_secs(3600);
 
@@ -275,7 +275,7 @@ fn ca_key(path: &Path) -> Result<KeyPair, CaError> {
     })
 }
 
-fn params(name: &str, lifetime: Duration) -> CertificateParams {
+pub(crate) fn params(name: &str, lifetime: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -293,7 +293,7 @@ pub fn check_host(host: &str) -> Result<(), CaError> {
     alternative_name(host).map(drop)
 }
 
-fn alternative_name(host: &str) -> Result<SanType, CaError> {
+pub(crate) fn alternative_name(host: &str) -> Result<SanType, CaError> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(SanType::IpAddress(address));
     }
@@ -313,7 +313,7 @@ fn belongs_to_key(cert: &CertificateDer<'_>, key: &KeyPair) -> bool {
 }
 
 /// rcgen's default is P-384, which makes each TLS handshake slower.
-fn new_key() -> Result<KeyPair, rcgen::Error> {
+pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 

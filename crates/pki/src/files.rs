@@ -22,7 +22,7 @@ pub const KEY: &str = "tls.key";
 pub enum FileError {
     #[error("cannot {doing} {}: {source}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
-    #[error("other users can access {}, which contains a secret (mode {mode:04o}); run `chmod 0600 {}`", path.display(), path.display())]
+    #[error("other users can access {}, which contains a secret (mode {mode:04o}); run `chmod 0600 {}`", path.display(), howdah_core::text::shell_path(path))]
     Exposed { path: PathBuf, mode: u32 },
     #[error("{} is larger than {MAX_SIZE} bytes; it does not contain certificates or keys", path.display())]
     TooLarge { path: PathBuf },

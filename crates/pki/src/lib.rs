@@ -10,6 +10,7 @@ pub mod certificate_info;
 pub mod container;
 pub mod derived;
 pub mod files;
+pub mod for_errors;
 pub mod foreign;
 pub mod identity;
 mod key_pair;

@@ -98,6 +98,9 @@ pub trait Tokens: Send + Sync + 'static {
     fn is_revoked(&self, _: &Caller) -> bool {
         false
     }
+
+    /// Called when a separate proxy is rejected for that reason.
+    fn note_revoked_proxy(&self, _: &Caller) {}
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -87,6 +87,9 @@ impl Authorizer {
         // `None` is a programming error: this server's connections were not accepted by [`crate::incoming`].
         let caller = caller.ok_or_else(|| Status::unauthenticated("the caller is unknown"))?;
         let address = caller.address();
+        if path.ends_with("/Routes") && self.tokens.is_revoked(&caller) {
+            self.tokens.note_revoked_proxy(&caller);
+        }
         let caller = self.authenticate(caller, headers).inspect_err(|status| {
             self.log.warn(&format!("request from {address} rejected: {}", status.message()));
         })?;

@@ -2,7 +2,7 @@
 //!
 //! Handshakes are limited in total and for each address. Addresses of members have their own limits, so that a flood of
 //! connections does not separate the members from each other. The connections of other clients are also limited,
-//! separately for those with and without a certificate. A connection ends when its client's certificate is no longer
+//! separately for viewers, for others with a certificate, and for those without one. A connection ends when its client's certificate is no longer
 //! valid.
 
 use std::collections::BTreeSet;
@@ -38,9 +38,12 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_HANDSHAKES: usize = 512;
 const MAX_HANDSHAKES_PER_ADDRESS: usize = 32;
 const MAX_MEMBER_ADDRESSES: usize = 64;
-/// Connections of clients with a certificate, except members. The same limit applies to clients without one.
+/// Connections of operators and administrators with a certificate. The same limit applies to clients without one.
 const MAX_CLIENTS: usize = 1024;
 const MAX_CLIENTS_PER_ADDRESS: usize = 128;
+/// Each separate proxy is a viewer with one connection. All pods of a Kubernetes cluster can count as one address.
+const MAX_VIEWERS: usize = 2048;
+const MAX_VIEWERS_PER_ADDRESS: usize = 1024;
 /// Time until a client without a certificate must have sent a valid token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause after a rejected local connection, or an error of the listener itself, for example too many open files.
@@ -85,8 +88,9 @@ struct Acceptor {
     member_addresses: Mutex<BTreeSet<IpAddr>>,
     /// Connections of clients without a certificate.
     anonymous: Arc<ConnectionLimiter>,
-    /// Connections of clients with a certificate, except members.
+    /// Connections of operators and administrators with a certificate.
     authenticated: Arc<ConnectionLimiter>,
+    viewers: Arc<ConnectionLimiter>,
     log: LogThrottle,
 }
 
@@ -178,6 +182,7 @@ impl Acceptor {
             member_addresses: Mutex::default(),
             anonymous: ConnectionLimiter::new(MAX_CLIENTS, MAX_CLIENTS_PER_ADDRESS),
             authenticated: ConnectionLimiter::new(MAX_CLIENTS, MAX_CLIENTS_PER_ADDRESS),
+            viewers: ConnectionLimiter::new(MAX_VIEWERS, MAX_VIEWERS_PER_ADDRESS),
             log: LogThrottle::default(),
         }
     }
@@ -200,8 +205,11 @@ impl Acceptor {
 
     /// Applies the limits for clients that are not members.
     fn limit_client(&self, principal: &Principal, from: SocketAddr) -> io::Result<Permit> {
-        let is_anonymous = *principal == Principal::Anonymous;
-        let limiter = if is_anonymous { &self.anonymous } else { &self.authenticated };
+        let limiter = match principal {
+            Principal::Anonymous => &self.anonymous,
+            Principal::Authenticated(subject) if subject.role == Role::Viewer => &self.viewers,
+            Principal::Authenticated(_) | Principal::Unrestricted => &self.authenticated,
+        };
         ConnectionLimiter::acquire(limiter, from.ip())
             .ok_or_else(|| io::Error::other("too many connections at the same time"))
     }

@@ -9,6 +9,7 @@ mod connection_limit;
 pub mod convert;
 pub mod error_reason;
 pub mod incoming;
+pub mod known_members;
 pub mod log_throttle;
 pub mod peer_client;
 pub mod permissions;

@@ -8,6 +8,7 @@ use howdah_core::cluster::operation::{OperationError, ReloadError, Reloaded};
 use howdah_core::provision::Objects;
 use howdah_core::text::Diagnostic;
 use howdah_core::{DataId, MemberName, Timeline, WallTime};
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
@@ -16,8 +17,8 @@ use crate::convert::operation::TaskResult;
 use crate::peer::peer_client::PeerClient;
 use crate::peer::{
     CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest, FetchUpgradeRequest,
-    FetchWalRequest, FilePart, ProvisionRequest, ReinitRequest, ReloadRequest, RestartRequest,
-    WatchRequest,
+    FetchWalRequest, FilePart, Parcel, ProvisionRequest, ReinitRequest, ReloadRequest,
+    RestartRequest, WatchRequest,
 };
 use crate::status_stream::StatusStream;
 
@@ -185,6 +186,34 @@ impl RemoteMember {
             .await
             .map(drop)
             .map_err(|why| cause(&why))
+    }
+
+    fn parcel(&self, bytes: Vec<u8>) -> Parcel {
+        Parcel { scope: self.scope.clone(), member: self.name.0.clone(), bytes }
+    }
+
+    pub async fn restore_objects(&mut self, order: Vec<u8>) -> Result<FileParts, Diagnostic> {
+        let reports = self.client.restore_objects(self.parcel(order)).await;
+        Ok(FileParts(reports.map_err(|why| cause(&why))?.into_inner()))
+    }
+
+    /// Sends these bytes to the member's PostgreSQL, and returns its answers.
+    pub async fn tunnel(
+        &mut self,
+        sent: impl Stream<Item = Vec<u8>> + Send + 'static,
+    ) -> Result<FileParts, Diagnostic> {
+        let first = tokio_stream::once(self.parcel(Vec::new()));
+        let parcels = first.chain(sent.map(|bytes| Parcel { bytes, ..Parcel::default() }));
+        Ok(FileParts(self.client.tunnel(parcels).await.map_err(|why| cause(&why))?.into_inner()))
+    }
+
+    pub async fn change_store(
+        &mut self,
+        step: Vec<u8>,
+        limit: Duration,
+    ) -> Result<TaskResult, OperationError> {
+        let request = self.parcel(step);
+        Ok(response(&self.name, limit, self.client.change_store(request)).await?.into())
     }
 
     /// A member that does not respond may have reloaded its configuration nevertheless.

@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use howdah_core::BootInstant;
+use howdah_core::{BootInstant, MemberName};
 use howdah_operations::queries::routes::{decode_leader, decode_server};
 use howdah_proxy::route::{Leader, Topology};
 use howdah_rpc::control::RoutesResponse;
 
 /// Members answer every second.
 const RECENT: Duration = Duration::from_secs(4);
+const MAX_CAUSES: usize = 4;
 /// The proxy remains ready for this time without a member that has a majority.
 const UNREADY_AFTER: Duration = Duration::from_secs(15);
 
@@ -23,10 +24,13 @@ pub(super) struct Answers {
     /// The last lease that a holder has reported, with its renewals. A new agent reports none for a moment.
     lease: Option<(Leader, u64)>,
     has_seen_primary: bool,
+    /// Why each address has not answered since its last answer, with the newest cause last.
+    failures: BTreeMap<String, Vec<String>>,
 }
 
 impl Answers {
     pub fn record(&mut self, address: String, response: RoutesResponse, sent: BootInstant) {
+        self.failures.remove(&address);
         // Also those of higher epochs, because epochs begin again in a new Raft group.
         if response.quorum {
             self.last
@@ -47,6 +51,51 @@ impl Answers {
         {
             leader.until.get_or_insert(sent + Duration::from_millis(ttl_ms));
         }
+    }
+
+    /// Returns whether the cause is new. Several errors can alternate.
+    pub fn record_failure(&mut self, address: &str, cause: &str) -> bool {
+        let causes = self.failures.entry(address.to_owned()).or_default();
+        let is_new = causes.len() < MAX_CAUSES && !causes.iter().any(|known| known == cause);
+        causes.extend(is_new.then(|| cause.to_owned()));
+        is_new
+    }
+
+    /// ` (ADDRESS: CAUSE)` for one of the members, preferably one that has answered before.
+    fn cause(&self) -> String {
+        let failures =
+            self.failures.iter().filter_map(|(address, causes)| Some((address, causes.last()?)));
+        let failure =
+            failures.max_by_key(|(address, _)| self.last.get(*address).map(|(_, at)| *at));
+        failure.map(|(address, cause)| format!(" ({address}: {cause})")).unwrap_or_default()
+    }
+
+    fn recent(&self, now: BootInstant) -> impl Iterator<Item = &RoutesResponse> {
+        self.last.values().filter(move |(_, at)| now.since(*at) <= RECENT).map(|(routes, _)| routes)
+    }
+
+    /// The present members, if one that has a majority has just named them.
+    pub fn confirmed_addresses(&self, now: BootInstant) -> Option<&[String]> {
+        let best =
+            self.recent(now).filter(|routes| routes.quorum).max_by_key(|routes| routes.epoch)?;
+        Some(&*best.control_addresses).filter(|addresses| !addresses.is_empty())
+    }
+
+    /// The members that serve clients, with the addresses of their PostgreSQL.
+    pub fn serving(&self, now: BootInstant) -> Vec<(MemberName, String)> {
+        let best = self.recent(now).max_by_key(|routes| (routes.quorum, routes.epoch));
+        let servers =
+            best.into_iter().flat_map(|best| &best.servers).filter(|server| server.serves);
+        servers.map(|server| (server.member.as_str().into(), server.address.clone())).collect()
+    }
+
+    /// Those of them whose agent does not answer, so that the proxy would get no lease from it. A member of 0.6.0 gives no name.
+    pub fn silent_agents(&self, now: BootInstant) -> BTreeMap<MemberName, String> {
+        let is_heard = |name: &MemberName| {
+            self.recent(now).any(|routes| routes.member.is_empty() || routes.member == name.0)
+        };
+        let silent = self.serving(now).into_iter().filter(|(name, _)| !is_heard(name));
+        silent.map(|(name, _)| (name, "no answer on its gRPC port".to_owned())).collect()
     }
 
     fn leader(&self, now: BootInstant) -> Option<Leader> {
@@ -94,21 +143,18 @@ impl Answers {
     }
 
     pub fn topology(&self, now: BootInstant) -> Topology {
-        let Some(best) = self.best(now) else {
-            return Topology {
-                why_none: "the proxy cannot reach any member".to_owned(),
-                ..Topology::default()
-            };
-        };
-        let leader = self.leader(now);
-        let why_none = match best.not_writable_because.as_str() {
-            "" => "the proxy cannot reach the leader",
-            why => why,
+        let best = self.best(now);
+        let why_none = match best.map(|best| best.not_writable_because.as_str()) {
+            _ if self.recent(now).next().is_none() => {
+                format!("the proxy cannot reach any member{}", self.cause())
+            }
+            Some("") | None => format!("the proxy cannot reach the leader{}", self.cause()),
+            Some(why) => why.to_owned(),
         };
         Topology {
-            leader,
-            why_none: why_none.to_owned(),
-            members: best.servers.iter().map(decode_server).collect(),
+            leader: self.leader(now),
+            why_none,
+            members: best.iter().flat_map(|best| &best.servers).map(decode_server).collect(),
             ..Topology::default()
         }
     }
@@ -181,6 +227,19 @@ mod tests {
         assert_eq!([leader(answers, 24), leader(answers, 25)], ["n1", ""]);
         answers.record("n2".into(), RoutesResponse { lease_ended: true, ..resumed }, at(24));
         assert_eq!(leader(answers, 24), "");
+    }
+
+    #[test]
+    fn clients_get_the_cause_and_the_log_gets_it_once() {
+        let answers = &mut Answers::default();
+        record(answers, 10, "n1", 3, Some(4000));
+        let news = ["no answer", "revoked", "no answer", "revoked"]
+            .map(|cause| answers.record_failure("n1", cause));
+        assert_eq!(news, [true, true, false, false]);
+        assert_eq!(
+            answers.topology(at(20)).why_none,
+            "the proxy cannot reach any member (n1: revoked)"
+        );
     }
 
     #[test]

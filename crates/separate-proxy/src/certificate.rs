@@ -3,14 +3,21 @@
 use std::time::{Duration, SystemTime};
 
 use howdah_api::metrics::Metrics;
-use howdah_core::text::plain;
+use howdah_config::SeparateProxyConfig;
+use howdah_core::status::ProxySelfReport;
+use howdah_core::text::{Diagnostic, plain};
+use howdah_core::{WallTime, millis};
 use howdah_os::spawn_blocking;
-use howdah_pki::TlsStore;
+use howdah_pki::ca::CA_LIFETIME;
 use howdah_pki::certificate_info::wall_clock;
+use howdah_pki::foreign::ServerFiles;
+use howdah_pki::{CertificateRequest, Identity, Paths, Role, TlsStore, derived, for_errors};
+use howdah_proxy::Proxy;
 use howdah_rpc::access::Access;
 use howdah_rpc::channel;
 use howdah_rpc::control::ViewerCertificate;
 use howdah_rpc::control::control_client::ControlClient;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::{ANSWER_TIMEOUT, CONNECT_TIMEOUT};
@@ -22,9 +29,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 pub(super) async fn keep_valid(
     access: &Access,
     members: impl Fn() -> Vec<String>,
-    metrics: &Metrics,
+    (metrics, report): (&Metrics, &watch::Sender<ProxySelfReport>),
+    on_reload: impl Fn(),
 ) {
     let Access::Tls(store) = access else { return std::future::pending().await };
+    let mut failure = None;
     // If the files cannot be written, a newer certificate is in use. The next start depends on these.
     let mut in_files = store.current();
     let mut last_attempt = None::<SystemTime>;
@@ -42,6 +51,7 @@ pub(super) async fn keep_valid(
         if let Ok(Ok(true)) = spawn_blocking(reload).await {
             tracing::info!("loaded new certificates");
             in_files = store.current();
+            on_reload();
         }
         let now = wall_clock();
         let is_too_soon = last_attempt
@@ -50,16 +60,56 @@ pub(super) async fn keep_valid(
             last_attempt = Some(now);
             match renew(store, members()).await {
                 Ok(()) => in_files = store.current(),
-                Err(why) => tracing::warn!(
-                    "{} expires in {} days, and cannot be renewed ({}); correct this, or run `howdah pki renew` and copy the files here",
-                    store.paths().cert.display(),
-                    in_files.cert.remaining(now).as_secs() / 86_400,
-                    plain(&why)
-                ),
+                Err(why) => {
+                    tracing::warn!(
+                        "{} expires in {} days, and cannot be renewed ({}); correct this, or run `howdah proxy --install` again",
+                        store.paths().cert.display(),
+                        in_files.cert.remaining(now).as_secs() / 86_400,
+                        plain(&why)
+                    );
+                    failure = Some(Diagnostic(why));
+                }
             }
         }
         metrics.set_certificate_expiry(in_files.cert.not_after, in_files.ca.not_after);
+        failure = failure.filter(|_| in_files.cert.is_due(now));
+        let since_1970 =
+            in_files.cert.not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let state = (Some(WallTime(millis(since_1970))), failure.clone());
+        report.send_if_modified(|report| {
+            let has_changed =
+                (report.certificate_ends, &report.renewal_failure) != (state.0, &state.1);
+            (report.certificate_ends, report.renewal_failure) = state;
+            has_changed
+        });
         sleep(INTERVAL).await;
+    }
+}
+
+/// Gives the proxy a certificate for its errors.
+pub(super) fn encrypt_errors(config: &SeparateProxyConfig, proxy: &Proxy) {
+    let in_files = config.tls.as_ref().filter(|_| config.password.is_none()).and_then(|paths| {
+        let made = for_errors::certificate(paths.cert.parent()?, Some(&paths.ca));
+        made.inspect_err(|why| tracing::debug!(%why, "cannot store the certificate for errors"))
+            .ok()
+    });
+    let in_memory = || -> Result<_, Box<dyn std::error::Error>> {
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?;
+        let Some(password) = &config.password else {
+            return for_errors::certificate(dir.path(), None);
+        };
+        // This secret suffices to issue any certificate anyway.
+        let identity = Identity::new(&config.scope, Role::Member, &config.name)?;
+        let request = CertificateRequest { identity, hosts: Vec::new(), lifetime: CA_LIFETIME };
+        let paths = Paths::in_dir(dir.path());
+        derived::authority(&config.scope, password.reveal())?.issue_into(&request, &paths)?;
+        Ok(ServerFiles { cert: paths.cert, key: paths.key, clients: None }.load()?)
+    };
+    match in_files.map_or_else(in_memory, Ok) {
+        Ok(certificate) => proxy.set_certificate(Some(&certificate)),
+        Err(why) => {
+            tracing::warn!("clients that require TLS cannot read this proxy's errors: {why}")
+        }
     }
 }
 

@@ -3,10 +3,12 @@
 
 mod answers;
 mod certificate;
+mod follow;
 mod page;
+mod reach;
+mod sockets;
 
-use std::collections::BTreeMap;
-use std::future::ready;
+use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,27 +18,57 @@ use howdah_api::metrics::Metrics;
 use howdah_api::rest::answer::Answer;
 use howdah_api::{ServeError, rest};
 use howdah_config::SeparateProxyConfig;
-use howdah_core::text::plain;
+use howdah_core::Problem;
+use howdah_core::status::ProxySelfReport;
 use howdah_node::clock;
-use howdah_proxy::route::{Topology, Write, routes};
-use howdah_proxy::{LOGIN_CHECK_INTERVAL, Proxy};
-use howdah_routing::pgbouncer::{Controller, PgBouncers};
+use howdah_proxy::Proxy;
+use howdah_proxy::route::Topology;
+use howdah_routing::pgbouncer::{Controller, PgBouncers, version};
 use howdah_rpc::access::{Access, Caller};
-use howdah_rpc::channel;
-use howdah_rpc::control::RoutesRequest;
-use howdah_rpc::control::control_client::ControlClient;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 
 use answers::Answers;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Answers also change their meaning by becoming old.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The time for the sessions that have begun while the proxy was stopping.
+const LAST_SESSIONS: Duration = Duration::from_millis(500);
+/// Within this time, the members hear that it stops.
+const FAREWELL: Duration = Duration::from_millis(50);
+
+/// `None` if the default port is in use, which may be the application's.
+async fn open_page(config: &SeparateProxyConfig) -> Result<Option<TcpListener>, ServeError> {
+    let address = config.rest_listen;
+    match TcpListener::bind(address).await {
+        Ok(listener) => {
+            tracing::info!("listening on {address} (restapi.listen)");
+            Ok(Some(listener))
+        }
+        Err(source) if config.needs_rest => {
+            Err(ServeError::Listen { address: format!("{address} (restapi.listen)"), source })
+        }
+        Err(why) => {
+            tracing::warn!(
+                "cannot listen on {address} ({why}), so there is no page and no metrics; choose a port with restapi.listen"
+            );
+            Ok(None)
+        }
+    }
+}
+
+/// Gives the open sessions time to end. Those of a pool never do, so new clients are served meanwhile.
+async fn drain(proxy: &Proxy, limit: Duration) {
+    let began = Instant::now();
+    let has_earlier = || proxy.sessions().iter().any(|session| session.age >= began.elapsed());
+    sleep(FAREWELL).await;
+    while has_earlier() && began.elapsed() + LAST_SESSIONS < limit {
+        sleep(FAREWELL).await;
+    }
+    proxy.drain(LAST_SESSIONS.min(limit)).await;
+}
 
 /// Serves clients until `stop` returns.
 ///
@@ -47,15 +79,19 @@ pub async fn run(
     access: Access,
     stop: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    let proxy = Arc::new(Proxy::open(&config.proxy.options())?);
-    let listener = TcpListener::bind(config.rest_listen).await.map_err(|source| {
-        ServeError::Listen { address: format!("{} (restapi.listen)", config.rest_listen), source }
-    })?;
+    let proxy = Arc::new(sockets::open(&config.proxy.options())?);
     tracing::info!("Howdah {} starts as a separate proxy", env!("CARGO_PKG_VERSION"));
+    let listener = open_page(config).await?;
+    certificate::encrypt_errors(config, &proxy);
     for port in proxy.status() {
         tracing::info!("listening on {} ({})", port.address, port.kind.name());
     }
     let answers = watch::Sender::new(Answers::default());
+    let report = watch::Sender::new(ProxySelfReport {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        port: proxy.status().first().map_or(0, |port| port.address.port()),
+        ..ProxySelfReport::default()
+    });
     let expiry = Arc::new(Metrics::default());
     let members = || [&config.members, answers.borrow().control_addresses(clock::boot())].concat();
     let mut controls = JoinSet::new();
@@ -64,24 +100,61 @@ pub async fn run(
             controls.spawn(pgbouncer.run());
         })
     });
+    if let Some(config) = config.pgbouncer.clone() {
+        let log = |problem: Option<Problem>| {
+            problem.iter().for_each(|problem| tracing::warn!("{problem}"))
+        };
+        controls.spawn(async move { version::watch(&config, log).await });
+    }
     let serve = async {
         let router =
             router(config, access.clone(), proxy.clone(), answers.subscribe(), expiry.clone());
+        let page = async {
+            match listener {
+                Some(listener) => {
+                    rest::serve::serve(listener, Access::Insecure, None, router).await
+                }
+                None => pending().await,
+            }
+        };
         tokio::select! {
-            () = rest::serve::serve(listener, Access::Insecure, None, router) => {}
+            () = page => {}
             () = stop => {}
         }
+        tracing::info!("the proxy stops; its sessions have proxy.drain_timeout to end");
+        report.send_modify(|report| report.is_stopping = true);
         tokio::time::sleep(config.proxy.stop_delay).await;
         if let Some(pgbouncers) = &pgbouncers {
             pgbouncers.release().await;
         }
-        proxy.drain(config.proxy.drain_timeout).await;
+        drain(&proxy, config.proxy.drain_timeout).await;
     };
+    let on_reload = || certificate::encrypt_errors(config, &proxy);
     tokio::select! {
         () = serve => {}
-        () = follow(config, &access, &proxy, pgbouncers.clone(), &answers) => {}
-        () = certificate::keep_valid(&access, members, &expiry) => {}
+        () = follow::run(config, &access, &proxy, pgbouncers.clone(), (&answers, report.subscribe())) => {}
+        () = reach::watch(answers.subscribe(), &report) => {}
+        () = certificate::keep_valid(&access, members, (&expiry, &report), on_reload) => {}
     }
+    Ok(())
+}
+
+/// Gives each client this reason, until `stop` returns. A closed port would tell the application nothing.
+///
+/// # Errors
+/// If a port cannot be used.
+pub async fn refuse(
+    config: &SeparateProxyConfig,
+    reason: &str,
+    stop: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    let mut options = config.proxy.options();
+    options.limits.hold_timeout = Duration::ZERO;
+    let proxy = sockets::open(&options)?;
+    certificate::encrypt_errors(config, &proxy);
+    proxy.update(&Topology { why_none: reason.to_owned(), ..Topology::default() });
+    tracing::error!("{reason}");
+    stop.await;
     Ok(())
 }
 
@@ -120,130 +193,4 @@ fn router(
         .route("/metrics", get(move || ready(Answer::metrics(page()))))
         .route("/sessions", get(sessions))
         .fallback(move |request| web_page.clone().answer(request))
-}
-
-/// Asks each member that is configured or that the others name, and passes the topology to the proxy.
-async fn follow(
-    config: &SeparateProxyConfig,
-    access: &Access,
-    proxy: &Proxy,
-    mut pgbouncers: Option<PgBouncers>,
-    answers: &watch::Sender<Answers>,
-) {
-    let mut changes = answers.subscribe();
-    let mut last_route = None;
-    let (mut tasks, mut asked) = (JoinSet::new(), BTreeMap::<String, AbortHandle>::new());
-    let request = watch::Sender::new(RoutesRequest {
-        max_lag_bytes: config.proxy.max_lag_bytes,
-        proxy_id: rand::random_range(1..u64::MAX),
-        ..RoutesRequest::default()
-    });
-    loop {
-        let now = clock::boot();
-        let known = changes.borrow_and_update().topology(now);
-        let topology = Topology {
-            primary_reads: config.proxy.primary_reads,
-            zone: config.zone.clone(),
-            site: config.site.clone(),
-            ..known
-        };
-        proxy.update(&PgBouncers::for_proxy(pgbouncers.as_ref(), &topology));
-        if let Some(pgbouncers) = &pgbouncers {
-            pgbouncers.follow(&topology);
-        }
-        request.send_if_modified(|request| {
-            report_hold(request, proxy, pgbouncers.as_ref(), &topology)
-        });
-        log_change(routes(&topology).write, &mut last_route);
-        let members = [&config.members, changes.borrow().control_addresses(now)].concat();
-        let ended =
-            asked.extract_if(.., |address, task| !members.contains(address) || task.is_finished());
-        ended.for_each(|(_, task)| task.abort());
-        while tasks.try_join_next().is_some() {}
-        for address in members {
-            asked.entry(address.clone()).or_insert_with(|| {
-                tasks.spawn(ask(address, access.clone(), request.subscribe(), answers.clone()))
-            });
-        }
-        let lease_left =
-            topology.leader.and_then(|leader| leader.until).map(|until| until.since(now));
-        let interval =
-            if request.borrow().awaits_logins { LOGIN_CHECK_INTERVAL } else { CHECK_INTERVAL };
-        tokio::select! {
-            _ = changes.changed() => {}
-            () = PgBouncers::changed(&mut pgbouncers) => {}
-            () = sleep(lease_left.unwrap_or(interval).min(interval)) => {}
-        }
-    }
-}
-
-/// Tells the leader whether it has to wait for this proxy. Returns whether the request has changed.
-fn report_hold(
-    request: &mut RoutesRequest,
-    proxy: &Proxy,
-    pgbouncers: Option<&PgBouncers>,
-    topology: &Topology,
-) -> bool {
-    let before = *request;
-    request.lacks_pgbouncer = !pgbouncers.is_some_and(PgBouncers::can_pause);
-    request.awaits_logins = false;
-    request.hold_epoch = 0;
-    if let Some(leader) = topology.leader.as_ref().filter(|leader| leader.handing_over) {
-        request.awaits_logins = proxy.logins_make_progress();
-        let has_paused = pgbouncers.is_none_or(|pgbouncers| pgbouncers.have_paused(leader.epoch));
-        if has_paused && !request.awaits_logins {
-            request.hold_epoch = leader.epoch.0;
-        }
-    }
-    *request != before
-}
-
-fn log_change(route: Write, last: &mut Option<Write>) {
-    match &route {
-        _ if last.as_ref() == Some(&route) => {}
-        Write::To(it) => {
-            tracing::info!("the primary is {} at {}", it.name, it.address)
-        }
-        Write::Wait(why) => tracing::info!("connections to the primary wait: {}", plain(why)),
-    }
-    *last = Some(route);
-}
-
-async fn ask(
-    address: String,
-    access: Access,
-    mut request: watch::Receiver<RoutesRequest>,
-    answers: watch::Sender<Answers>,
-) {
-    let mut client = match channel::lazy(&address, CONNECT_TIMEOUT, &access) {
-        Ok(channel) => ControlClient::new(channel),
-        Err(why) => return tracing::warn!("{why}"),
-    };
-    let mut known_version = 0;
-    let mut last_failure = String::new();
-    loop {
-        let sent = clock::boot();
-        let call = client.routes(RoutesRequest { known_version, ..*request.borrow_and_update() });
-        let answer = tokio::select! {
-            answer = timeout(ANSWER_TIMEOUT, call) => answer,
-            Ok(()) = request.changed() => continue,
-        };
-        let failure = match answer {
-            Ok(Ok(response)) => {
-                known_version = response.get_ref().version;
-                answers.send_modify(|answers| {
-                    answers.record(address.clone(), response.into_inner(), sent)
-                });
-                last_failure.clear();
-                continue;
-            }
-            Ok(Err(status)) => channel::root_cause(&status),
-            Err(_) => "no answer".to_owned(),
-        };
-        if failure != last_failure {
-            tracing::warn!("cannot get the routes from {address}: {}", plain(&failure));
-        }
-        (known_version, last_failure) = (0, failure);
-        sleep(RETRY_PAUSE).await;
-    }
 }

@@ -19,7 +19,7 @@ BREAKS = {
 }
 
 # The words in the release notes, the place of the default in the contract, and the new default.
-NEW_DEFAULTS: dict[str, tuple[tuple[str, ...], str | None]] = {
+NEW_DEFAULTS: dict[str, tuple[tuple[str, ...], str | list[str] | None]] = {
     "--synchronous-mode off": (
         ("commands", "demo", "options", "--synchronous-mode", "default"),
         "quorum",
@@ -33,6 +33,8 @@ NEW_DEFAULTS: dict[str, tuple[tuple[str, ...], str | None]] = {
         None,
     ),
     "retentionPolicy": (("chart", "defaults", "backup", "retentionPolicy"), ""),
+    "proxy.allowlist": (("configuration", "proxy.allowlist", "default"), "as pg_hba permits"),
+    "settings.postgresql.pg_hba": (("chart", "defaults", "settings", "postgresql", "pg_hba"), []),
 }
 
 

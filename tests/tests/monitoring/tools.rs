@@ -111,7 +111,7 @@ fn check_report(cluster: &Cluster) -> Result<()> {
     }
     let contents = printed(Command::new("tar").args(["-xzOf", &file]))?;
     ensure!(
-        contents.contains("role \"missing\" does not exist") && contents.contains("failover drill"),
+        contents.contains("ERROR:  [removed]") && contents.contains("failover drill"),
         "the logs are missing"
     );
     for secret in ["hunter2", HOOK, rest::PASSWORD] {

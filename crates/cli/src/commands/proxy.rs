@@ -1,5 +1,8 @@
 //! `howdah proxy`: runs only the proxy.
 
+mod install;
+pub(super) mod members;
+
 use std::time::Duration;
 
 use howdah_config::{SeparateProxyConfig, Warning};
@@ -10,7 +13,7 @@ use super::agent::{AgentArgs, log_to_stderr};
 use super::run::warn;
 use crate::args::Global;
 use crate::failure::{DONE, Failure};
-use crate::proxy_machine::{access, load_for};
+use crate::proxy_machine::{EXPIRED, access, has_expired, load_for};
 use crate::wait::{Seen, until};
 
 const SECRET_LIMIT: Duration = Duration::from_secs(60);
@@ -20,6 +23,9 @@ pub struct ProxyArgs {
     /// Pause the PgBouncer in front of this proxy during planned maintenance: the directory of its socket, or its host, and its port
     #[arg(long, value_name = "ADDRESS", value_parser = pgbouncer_address)]
     pgbouncer: Option<String>,
+    /// Set up the proxy as a service on an application's machine, through ssh, and print the connection string; without HOST, on this machine
+    #[arg(long, value_name = "NAME[=[USER@]HOST]", conflicts_with = "pgbouncer")]
+    install: Option<String>,
     #[command(flatten)]
     agent: AgentArgs,
 }
@@ -31,12 +37,15 @@ fn pgbouncer_address(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) async fn run(global: &Global, args: &ProxyArgs) -> Result<u8, Failure> {
+    if let Some(machine) = &args.install {
+        return install::run(global, machine).await;
+    }
     let listen = |kind| signal(kind).map_err(Failure::io("cannot handle signals"));
     let mut terminate = listen(SignalKind::terminate())?;
     let mut interrupt = listen(SignalKind::interrupt())?;
     let (config, warnings) = load_with_secret(global, args.pgbouncer.as_deref()).await?;
     warn(&warnings);
-    let access = access(&config, Role::Viewer)?;
+    let access = (!has_expired(&config)).then(|| access(&config, Role::Viewer)).transpose()?;
     let log = log_to_stderr(args.agent.log_format, &config.log)?;
     let stop = async {
         tokio::select! {
@@ -44,7 +53,15 @@ pub(super) async fn run(global: &Global, args: &ProxyArgs) -> Result<u8, Failure
             _ = interrupt.recv() => {}
         }
     };
-    let result = howdah_separate_proxy::run(&config, access, stop).await;
+    let result = match access {
+        Some(access) => howdah_separate_proxy::run(&config, access, stop).await,
+        None => {
+            let reason = format!(
+                "{EXPIRED}; run `howdah proxy --install` again, or replace it and restart the proxy"
+            );
+            howdah_separate_proxy::refuse(&config, &reason, stop).await
+        }
+    };
     log.finish();
     result.map(|()| DONE).map_err(|why| Failure::Error(why.to_string()))
 }

@@ -129,6 +129,8 @@ pub fn pgbouncer(wanted: &Pgbouncer) -> String {
          ; Use TLS if PostgreSQL offers it. Before version 1.20, PgBouncer does not do so by default.\n\
          server_tls_sslmode = prefer\n\
          pool_mode = transaction\n\
+         ; Without this, the next client of a session would get what another one has set.\n\
+         server_reset_query_always = 1\n\
          ; Most drivers use prepared statements, which need version 1.21. Before version 1.24, also set:\n\
          ; max_prepared_statements = 200\n\
          default_pool_size = 20\n\

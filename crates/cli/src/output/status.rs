@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use howdah_core::MemberName;
 use howdah_core::ids::millis;
 use howdah_core::report::{ClusterReport, ScheduledOperation, Summary};
-use howdah_core::status::{MemberReport, ScheduledKind};
+use howdah_core::status::{MemberReport, ProxyFacts, ScheduledKind};
 use serde::Serialize;
 
 use super::{bytes, push_line, table, time};
@@ -41,7 +41,21 @@ pub struct StatusView {
     witnesses: Vec<MemberView>,
     /// The members that could take over now.
     candidates: Option<Vec<MemberName>>,
+    /// The first 50 separate proxies.
+    proxies: Vec<ProxyView>,
     summary: Option<Summary>,
+}
+
+#[derive(Debug, Serialize)]
+struct ProxyView {
+    name: String,
+    host: String,
+    port: u16,
+    state: &'static str,
+    version: String,
+    certificate_expires: Option<String>,
+    /// The members that are up, but that it cannot reach.
+    unreached: Vec<MemberName>,
 }
 
 #[derive(Debug, Serialize)]
@@ -105,6 +119,15 @@ impl From<&ClusterReport> for StatusView {
             candidate: text(scheduled.candidate.as_ref()),
         };
         let switchover = report.switchover.clone();
+        let proxy = |proxy: &ProxyFacts| ProxyView {
+            name: proxy.name.clone(),
+            host: proxy.host.clone(),
+            port: proxy.report.port,
+            state: proxy.state.name(),
+            version: proxy.report.version.clone(),
+            certificate_expires: proxy.report.certificate_ends.map(|end| time(end.0)),
+            unreached: report.unreached_by(proxy).map(|(name, _)| name.clone()).collect(),
+        };
         StatusView {
             scope: report.scope.clone(),
             system_identifier: report.system_identifier.unwrap_or(0).to_string(),
@@ -130,6 +153,7 @@ impl From<&ClusterReport> for StatusView {
             members: report.members.iter().map(MemberView::from).collect(),
             witnesses: report.witnesses.iter().map(MemberView::from).collect(),
             candidates: report.candidates.clone(),
+            proxies: report.proxies().first.iter().map(proxy).collect(),
             summary: report.summary.clone(),
         }
     }
@@ -209,6 +233,7 @@ fn format_cluster(
         members.iter().map(|(member, depth)| row(member, *depth)).collect();
     let mut text = title(status) + "\n" + &table(HEADER, &rows, RIGHT);
     text += &footer(status);
+    text += &proxies(status, extended);
     if extended {
         let name = status.raft_leader.as_ref().map_or("none", MemberName::as_str);
         push_line(&mut text, format_args!(" Raft leader: {name}"));
@@ -220,6 +245,24 @@ fn format_cluster(
         if extended {
             details(&mut text, member);
         }
+    }
+    text
+}
+
+fn proxies(status: &ClusterReport, extended: bool) -> String {
+    let (known, mut text) = (status.proxies(), String::new());
+    let shown = known.first.len().min(if extended { usize::MAX } else { 5 });
+    let until = |end: howdah_core::WallTime| {
+        format!("until {}", time(end.0).chars().take(10).collect::<String>())
+    };
+    for proxy in &known.first[..shown] {
+        push_line(
+            &mut text,
+            format_args!(" Proxy {proxy}: {}", status.describe_proxy(proxy, until)),
+        );
+    }
+    if known.count > shown {
+        push_line(&mut text, format_args!(" Further proxies: {}", known.count - shown));
     }
     text
 }

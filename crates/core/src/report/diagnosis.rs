@@ -76,6 +76,7 @@ impl ClusterReport {
             found.extend(problems.iter().map(|problem| ProblemReport::new(problem, Some(member))));
         }
         found.extend(self.different_versions().as_ref().map(of_cluster));
+        found.extend(self.proxy_problems().iter().map(of_cluster));
         found.iter_mut().for_each(|problem| self.fit_remedy(problem));
         found.sort_by_key(|problem| problem.severity);
         found

@@ -10,7 +10,7 @@ use crate::cluster::rules::activity::ActivityRequest;
 use crate::cluster::{ChangeKind, ClusterState, EventDetail};
 use crate::forecast::{Check, Precondition};
 use crate::ids::{BootInstant, Epoch, MemberName, WallTime};
-use crate::status::{ClusterView, Failback, FailbackStage};
+use crate::status::{ClusterView, Failback, FailbackStage, LongWork};
 
 /// Setbacks count for this long.
 const HISTORY: Duration = Duration::from_secs(24 * 3600);
@@ -92,7 +92,12 @@ impl FailbackWatch {
                 FailbackStage::Until(WallTime(began_at.0 + crate::ids::millis(wait)))
             }
             (_, Candidacy::Later(why)) => FailbackStage::Blocked(why),
-            (_, Candidacy::Ready) => FailbackStage::Due,
+            (Some(wait), Candidacy::Ready) => match view.long_work([view.me, member]).first() {
+                Some((_, work)) if waited < wait.saturating_add(LongWork::PATIENCE) => {
+                    FailbackStage::Blocked(format!("it waits for up to 10 min for {work}"))
+                }
+                _ => FailbackStage::Due,
+            },
         };
         Some(Failback { member: member.clone(), stage })
     }

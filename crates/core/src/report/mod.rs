@@ -6,6 +6,7 @@ mod failback;
 mod new_defaults;
 pub mod overview;
 mod prospect;
+mod proxies;
 mod summary;
 
 pub use cluster::{ClusterReport, ScheduledOperation, Synchrony};

@@ -8,6 +8,8 @@ use howdah_core::status::ClusterView;
 use howdah_core::{MemberName, WallTime};
 use howdah_os::process::Stat;
 
+use howdah_core::status::{ProxyFacts, ProxyState};
+
 use super::Page;
 
 /// The unit of the times in `/proc`, on all architectures of Linux.
@@ -51,8 +53,42 @@ pub(super) fn render(page: &mut Page<'_>, view: &ClusterView<'_>, report: &Clust
         view.failover_after().map(|delay| delay.as_secs_f64()),
     );
     problems(page, report);
+    separate_proxies(page, report);
     journal(page, view);
     process(page);
+}
+
+fn separate_proxies(page: &mut Page<'_>, report: &ClusterReport) {
+    let known = report.proxies();
+    page.gauge(
+        "howdah_separate_proxies",
+        "Separate proxies that have called in the last ten minutes",
+        known.count as f64,
+    );
+    let each =
+        |page: &mut Page<'_>, metric, proxy: &ProxyFacts, more: &[(&str, &str)], value: u64| {
+            let port = proxy.report.port.to_string();
+            let labels = [("proxy", &*proxy.name), ("host", &proxy.host), ("port", &port)];
+            page.sample(metric, &[&labels, more].concat(), value as f64);
+        };
+    let metric = "howdah_separate_proxy_up";
+    page.head(metric, "gauge", "Whether the members accept the calls of this proxy");
+    for proxy in &known.first {
+        let is_up = proxy.state == ProxyState::Running;
+        each(page, metric, proxy, &[("version", &proxy.report.version)], is_up.into());
+    }
+    let metric = "howdah_separate_proxy_unreached_servers";
+    page.head(metric, "gauge", "Servers that are up, but that this proxy cannot reach");
+    for proxy in &known.first {
+        each(page, metric, proxy, &[], report.unreached_by(proxy).count() as u64);
+    }
+    let metric = "howdah_separate_proxy_certificate_expiry_timestamp_seconds";
+    page.head(metric, "gauge", "Expiry of this proxy's certificate, in seconds since 1970");
+    for proxy in &known.first {
+        if let Some(end) = proxy.report.certificate_ends {
+            each(page, metric, proxy, &[], end.0 / 1000);
+        }
+    }
 }
 
 /// Without a majority, a member knows only its own problems.

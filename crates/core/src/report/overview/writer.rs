@@ -9,7 +9,7 @@ use crate::message::{
     ProblemCode, duration, explain, postgres_version, precise_duration, sentence, size,
 };
 use crate::report::{ClusterReport, Level, ProblemReport};
-use crate::status::{ClusterView, MemberReport, MemberState, Reported};
+use crate::status::{ClusterView, MemberReport, MemberState, ProxyState, Reported};
 use crate::text::{clip, plain};
 
 /// The history of leaders covers at most this time and this number of terms.
@@ -45,6 +45,8 @@ fn advice_for(member: &MemberReport, problems: &[ProblemReport]) -> Vec<Advice> 
     problems.iter().filter(is_shown).map(advice).collect()
 }
 
+const SHOWN_PROXIES: usize = 10;
+
 impl ClusterView<'_> {
     /// What the web page and `howdah top` show. It explains how the leader of `epoch` was chosen, or the present leader if
     /// `epoch` is 0.
@@ -73,7 +75,7 @@ impl ClusterView<'_> {
                 .collect(),
             terms,
             leadership: change.map(|change| leadership(state, change, has_leader)),
-            safeguards: self.safeguards(now),
+            safeguards: [self.safeguards(now), proxies(&report, now)].concat(),
             entries: running_entry.into_iter().chain(entries::entries(state)).collect(),
             paused: report.pause_wanted,
             has_backups: state.backups.archive.is_some(),
@@ -330,4 +332,21 @@ fn leadership(state: &ClusterState, change: &Change, has_leader: bool) -> Leader
             .filter_map(|(name, value)| Some(fact(name, value?, Level::Ok)))
             .collect(),
     }
+}
+
+fn proxies(report: &ClusterReport, now: WallTime) -> Vec<Fact> {
+    let known = report.proxies();
+    let remaining = |end: WallTime| format!("for {}", duration(end.since(now)));
+    let mut facts = Vec::new();
+    for proxy in known.first.iter().take(SHOWN_PROXIES) {
+        let level = match proxy.state {
+            _ if proxy.is_fine() => Level::Ok,
+            ProxyState::Stopped => Level::Info,
+            _ => Level::Warning,
+        };
+        facts.push(fact(&format!("Proxy {proxy}"), report.describe_proxy(proxy, remaining), level));
+    }
+    let others = known.count - facts.len();
+    facts.extend((others > 0).then(|| fact("Further proxies", others.to_string(), Level::Ok)));
+    facts
 }

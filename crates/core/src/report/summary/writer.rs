@@ -228,8 +228,11 @@ impl Writer<'_> {
         let status = self.view.leader().and_then(|leader| self.view.recent_status(leader));
         let all = status.into_iter().flat_map(|status| &status.facts.migrations);
         let long = all.filter(|(_, progress)| !progress.text.is_empty());
-        long.map(|(database, progress)| format!("Migration of {database}: {}.", progress.text))
-            .collect()
+        long.map(|(database, progress)| match progress.failure {
+            Some(_) => format!("Migration of {database}: stopped; `howdah doctor` says why."),
+            None => format!("Migration of {database}: {}.", progress.text),
+        })
+        .collect()
     }
 
     fn failback(&self) -> Option<String> {
@@ -263,7 +266,19 @@ impl Writer<'_> {
         let leader = self.leader();
         let changes = &self.view.state.changes;
         match changes.iter().rev().take_while(|change| change.to == leader).last() {
-            Some(first) => format!("{leader} has been the leader for {}.", self.since(first.at)),
+            Some(first) => {
+                // After a power failure, the same member continues.
+                let started =
+                    self.view.last_status_of_leader().and_then(|status| status.started_at);
+                let restarted = started.filter(|at| at.since(first.at) > Duration::from_secs(60));
+                let restart = restarted
+                    .map(|at| format!("; its PostgreSQL was started {} ago", self.since(at)));
+                format!(
+                    "{leader} has been the leader for {}{}.",
+                    self.since(first.at),
+                    restart.unwrap_or_default()
+                )
+            }
             None => format!("{leader} is the leader."),
         }
     }

@@ -73,8 +73,12 @@ impl Writer<'_> {
         let would_wait = candidates.iter().all(|name| self.view.lacks_standby_for(name));
         let then =
             if would_wait { " In strict mode, commits then wait for a standby." } else { "" };
+        let stranded = self.report.proxy_that_cannot_follow();
+        let stranded =
+            stranded.map(|(proxy, name)| format!(" The proxy {proxy} could not follow to {name}."));
+        let stranded = stranded.unwrap_or_default();
         format!(
-            "If {leader} fails now, {} takes over within about {time}{cause}; {loss}.{then}",
+            "If {leader} fails now, {} takes over within about {time}{cause}; {loss}.{then}{stranded}",
             joined(candidates, "or")
         )
     }
