@@ -116,7 +116,7 @@ impl Planner<'_> {
         if !request.replaces_nothing {
             site.check(&plan.backup).await?;
         }
-        let forecast = forecast(&reader, &plan, &contents.catalog).await?;
+        let forecast = forecast(&reader, (&plan, request), &contents.catalog).await?;
         drop(reader);
         Ok(Offer { store, engine, contents, plan, forecast })
     }

@@ -7,9 +7,7 @@ use howdah_core::cluster::backup::progress::Phase;
 use howdah_pgdata::data::empty_pages::{
     empty_among, pages_where, relation_files, was_written_before,
 };
-use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::tool::{Tool, ToolError};
-use howdah_pgdata::{files, session};
 use jiff::Timestamp;
 use tokio::time::Instant;
 
@@ -18,8 +16,6 @@ use crate::plan::Plan;
 use crate::recovery::Site;
 use crate::{BackupError, Engine, Result, create_dir, private, remove_dir, work_dir};
 
-/// The path of a socket must be short, so the programs use their working directory.
-const SOCKETS: &str = "/proc/self/cwd";
 const START_LIMIT: Duration = Duration::from_secs(120);
 
 pub struct Drilled {
@@ -44,7 +40,8 @@ pub async fn run(
     create_dir(&root)?;
     let drill = async {
         let began = Instant::now();
-        let last_commit = private::restore(site, plan, (&root, Path::new(SOCKETS))).await?;
+        let last_commit =
+            private::restore(site, plan, (&root, Path::new(private::SOCKETS))).await?;
         let recovery = began.elapsed();
         compare_pages(site, plan, private::data_dir(&root)).await?;
         check(site, &private::data_dir(&root), superuser).await?;
@@ -81,18 +78,8 @@ async fn compare_pages(site: &Site<'_, impl Engine>, plan: &Plan, copy: PathBuf)
 }
 
 async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Result<()> {
-    // This rolls back the prepared transactions, for whose locks the check would wait for ever.
-    for file in entries(&dir.join("pg_twophase"))? {
-        files::remove_if_there(&file)?;
-    }
-    let server = site.install.tool("postgres").arg("-D").arg(dir).arg("--fsync=off");
-    let client = |name: &str| {
-        let tool = site.install.tool(name).in_dir(dir).env("PGHOST", SOCKETS);
-        let options = session::options_for_program(site.install.major);
-        tool.env("PGPORT", private::PORT.to_string())
-            .env("PGUSER", superuser)
-            .env("PGOPTIONS", options)
-    };
+    let server = private::short_lived_server(site.install, dir)?;
+    let client = |name: &str| private::client(site.install, name, (dir, superuser));
     let checks = async {
         let deadline = Instant::now() + START_LIMIT;
         site.meter.set(Phase::CheckingData, 0.0);
@@ -108,7 +95,6 @@ async fn check(site: &Site<'_, impl Engine>, dir: &Path, superuser: &str) -> Res
         }
         Ok(())
     };
-    // When its postmaster is killed, the server's other processes end, too.
     tokio::select! {
         result = checks => result,
         ended = server.run_unchecked(|line| tracing::debug!(line, "drill")) => {

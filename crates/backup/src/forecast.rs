@@ -9,7 +9,7 @@ use howdah_core::cluster::backup::catalog::Catalog;
 use howdah_pgdata::data::layout::entries;
 use jiff::Timestamp;
 
-use crate::plan::{Plan, Reader, Sample};
+use crate::plan::{Plan, Reader, Request, Sample};
 use crate::recovery::working_segments;
 use crate::{Engine, Result, timestamp};
 
@@ -36,7 +36,7 @@ pub struct Forecast {
 /// Fails if one of the samples cannot be read, because the recovery would then fail, too.
 pub async fn forecast(
     reader: &Reader<'_, impl Engine>,
-    plan: &Plan,
+    (plan, request): (&Plan, &Request),
     catalog: &Catalog,
 ) -> Result<Forecast> {
     let site = reader.site;
@@ -45,7 +45,7 @@ pub async fn forecast(
     let first = plan.backup.start.0 / size;
     let segments = end.segment - first + 1;
     let mut samples = Vec::new();
-    let count = SAMPLES.min(segments);
+    let count = if request.skips_samples { 0 } else { SAMPLES.min(segments) };
     for nth in 0..count {
         let number = first + segments * (2 * nth + 1) / (2 * count);
         samples.push(reader.sample(&plan.path, number, &plan.target).await?);

@@ -6,8 +6,9 @@ mod info;
 mod listing;
 pub mod messages;
 mod places;
+mod trial;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -38,6 +39,8 @@ const ANSWER: Duration = Duration::from_secs(10);
 const DUPLICATE: i32 = 45;
 /// The exit code if the archive lacks a file.
 const NOT_FOUND: i32 = 1;
+/// PostgreSQL's own databases have lower ids.
+const FIRST_NORMAL_ID: u32 = 16384;
 /// The file with the cluster-wide settings, beside the history files. pgBackRest ignores it.
 const SETTINGS: &str = "howdah-settings.json";
 
@@ -55,6 +58,8 @@ pub struct PgBackRest {
     stall_limit: Option<Duration>,
     /// The directory of the WAL, once it is known.
     wal_dir: Arc<OnceLock<String>>,
+    /// The databases that a restore leaves out. Their files take no space, and contain zeros.
+    excluded: Vec<u32>,
 }
 
 pub(crate) fn config_file(data_dir: &Path, store: StoreName) -> PathBuf {
@@ -105,8 +110,17 @@ pub async fn try_out(program: &Path, data_dir: &Path, empty: &Path) -> Result<()
 
 impl PgBackRest {
     fn reading(program: PathBuf, config: PathBuf, stanza: String) -> Self {
-        let wal_dir = Arc::default();
-        Self { program, config, stanza, local: None, as_of: None, stall_limit: None, wal_dir }
+        let (wal_dir, excluded) = Default::default();
+        Self {
+            program,
+            config,
+            stanza,
+            local: None,
+            as_of: None,
+            stall_limit: None,
+            wal_dir,
+            excluded,
+        }
     }
 
     /// Writes the configuration file for the cluster's own archive.
@@ -146,6 +160,30 @@ impl PgBackRest {
     #[must_use]
     pub fn with_stall_limit(self, limit: Duration) -> Self {
         Self { stall_limit: Some(limit), ..self }
+    }
+
+    /// The names of the databases in a backup, except the templates, by their ids.
+    pub async fn databases(&self, label: &str) -> Result<BTreeMap<u32, String>> {
+        Ok(self.info(Some(label)).await?.databases())
+    }
+
+    /// Lets a restore of this backup leave out the users' other databases. `is_wanted` gets the id and the name of each one.
+    pub async fn for_one_database(
+        self,
+        label: &str,
+        is_wanted: impl Fn(u32, &str) -> bool,
+    ) -> Result<Self> {
+        let mut others = self.databases(label).await?;
+        // A database that is younger than the backup can be a copy of any other one.
+        if others.extract_if(.., |id, name| is_wanted(*id, name)).count() == 0 {
+            return Ok(self);
+        }
+        others.retain(|id, name| *id >= FIRST_NORMAL_ID && !session::DATABASES.contains(&&**name));
+        Ok(Self { excluded: others.into_keys().collect(), ..self })
+    }
+
+    pub fn restores_all_databases(&self) -> bool {
+        self.excluded.is_empty()
     }
 
     fn stall(&self) -> Duration {
@@ -387,6 +425,7 @@ impl Engine for PgBackRest {
             .await?
             .arg(format!("--set={label}"))
             .arg("--target-timeline=current")
+            .args(self.excluded.iter().map(|id| format!("--db-exclude={id}")))
             .path_arg("--pg1-path", to);
         let map = |tool: Tool, tablespace: &Tablespace| {
             tool.path_arg(&format!("--tablespace-map={}", tablespace.oid), &tablespace.location)

@@ -34,6 +34,8 @@ pub struct Request {
     pub replaces_nothing: bool,
     /// A new cluster cannot set `from`, so `accept_gap` also accepts a backup that may lack pages.
     pub can_name_backup: bool,
+    /// No WAL is read only to estimate space and time, or to name the last commit before a position.
+    pub skips_samples: bool,
 }
 
 impl Request {
@@ -45,6 +47,7 @@ impl Request {
             accept_gap: false,
             replaces_nothing: false,
             can_name_backup: true,
+            skips_samples: false,
         }
     }
 }
@@ -177,7 +180,10 @@ impl<E: Engine> Planning<'_, E> {
         let size = path.segment_size;
         let first = backup.start.0 / size;
         let numbers = first..=(reach.end.0 / size).saturating_sub(1).max(first);
-        let end = end::find(self.reader, (&path, target), numbers, backup.ended_at).await?;
+        let end = match target {
+            Target::Lsn(lsn) if self.request.skips_samples => End::at(lsn.0 / size, &numbers),
+            _ => end::find(self.reader, (&path, target), numbers, backup.ended_at).await?,
+        };
         let damaged = first_damaged(&catalog, &path, &backup);
         let is_beyond_gap = |other: &&Backup| other.precedes(target) && other.start >= reach.end;
         let beyond_gap = catalog.usable(&path).find(is_beyond_gap).cloned();

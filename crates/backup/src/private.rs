@@ -16,6 +16,8 @@ use howdah_pgdata::conf::settings::quote;
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::install::Install;
+use howdah_pgdata::session;
+use howdah_pgdata::tool::Tool;
 use howdah_postgres::data_directory::plain_server;
 use jiff::Timestamp;
 
@@ -29,6 +31,8 @@ use crate::recovery::{Room, Site, Until};
 use crate::{BackupError, Engine, Result, Scope, create_dir, store};
 
 pub const PORT: u16 = 5432;
+/// The path of a socket must be short, so the programs use their working directory.
+pub const SOCKETS: &str = "/proc/self/cwd";
 /// The path of a socket has at most 107 bytes.
 const MAX_DIR_BYTES: usize = 107 - "/.s.PGSQL.5432".len();
 /// Subscriptions and the jobs of extensions need worker processes.
@@ -123,6 +127,28 @@ pub fn check_dir(root: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Where a member restores a database or tables.
+pub fn objects_dir(data_dir: &Path) -> PathBuf {
+    crate::work_dir(data_dir).join("objects")
+}
+
+/// The server for the data in `dir`, which is deleted afterwards. When its postmaster is killed, its other processes end, too.
+pub fn short_lived_server(install: &Install, dir: &Path) -> Result<Tool> {
+    // This rolls back the prepared transactions, for whose locks a reader would wait for ever.
+    for file in entries(&dir.join("pg_twophase"))? {
+        files::remove_if_there(&file)?;
+    }
+    Ok(install.tool("postgres").arg("-D").arg(dir).arg("--fsync=off"))
+}
+
+/// A program that connects as `superuser` to a socket in `dir`.
+pub fn client(install: &Install, name: &str, (dir, superuser): (&Path, &str)) -> Tool {
+    let tool = install.tool(name).in_dir(dir).env("PGHOST", SOCKETS);
+    tool.env("PGPORT", PORT.to_string())
+        .env("PGUSER", superuser)
+        .env("PGOPTIONS", session::options_for_program(install.major))
+}
+
 pub fn data_dir(root: &Path) -> PathBuf {
     Room::Private(root.to_owned()).data_dir()
 }
@@ -181,10 +207,21 @@ impl<'a> PrivateRestore<'a> {
         Ok(Self { config, install, offer })
     }
 
+    /// The other databases of the users will be unusable, and take almost no space.
+    pub async fn limit_to(&mut self, database: &str) -> Result<()> {
+        let Offer { engine, plan, .. } = &mut self.offer;
+        *engine =
+            engine.clone().for_one_database(&plan.backup.label, |_, name| name == database).await?;
+        Ok(())
+    }
+
     /// Restores the data, and starts the server, which outlives this process. Returns the last commit that was replayed.
     pub async fn start(&self, root: &Path, meter: &Meter<'_>) -> Result<Option<Timestamp>> {
         let Offer { store, engine, plan, forecast, .. } = &self.offer;
-        check_space(root, plan, forecast)?;
+        // The size of one database is unknown. The restore ends before the volume is full.
+        if engine.restores_all_databases() {
+            check_space(root, plan, forecast)?;
+        }
         let make_private = || {
             create_dir(root)?;
             // The server trusts each client.

@@ -51,8 +51,12 @@ pub(super) fn best_first(node: &NodeHandle) -> Vec<(&BackupConfig, Archive, WalP
 }
 
 pub fn configured(config: &Config) -> Result<&BackupConfig> {
-    let missing =
-        || BackupError(format!("{} has no section `backup`; see docs/backups.md", config.name));
+    let missing = || {
+        BackupError(format!(
+            "{} has no backups; `howdah backup enable` switches them on",
+            config.name
+        ))
+    };
     config.backup.as_ref().ok_or_else(missing)
 }
 
@@ -68,11 +72,16 @@ pub fn key(config: &BackupConfig, state: &ClusterState) -> Result<Option<Secret>
 
 /// `major` is the version of PostgreSQL. It matters only for the commands that connect to it.
 pub fn engine(node: &NodeHandle, backup: &BackupConfig, major: u32) -> Result<PgBackRest> {
+    PgBackRest::new(&archive_name(&node.state()), local(node, backup, major)?)
+}
+
+/// What pgBackRest must know about this member to use this store.
+pub fn local(node: &NodeHandle, backup: &BackupConfig, major: u32) -> Result<Local> {
     let config = &node.config;
     let state = &*node.state();
     let statuses = &node.statuses;
     let host = backup.host().filter(|host| **host != config.name);
-    let local = Local {
+    Ok(Local {
         name: config.name.0.clone(),
         backup: backup.clone(),
         data_dir: config.postgresql.data_dir.clone(),
@@ -84,8 +93,7 @@ pub fn engine(node: &NodeHandle, backup: &BackupConfig, major: u32) -> Result<Pg
         tls: config.tls.as_ref().map(|paths| with_private_key(paths, &config.postgresql.data_dir)),
         key: key(backup, state)?,
         host: host.map(|host| remote(state, statuses, host, backup)).transpose()?,
-    };
-    PgBackRest::new(&archive_name(state), local)
+    })
 }
 
 /// Lists the cluster's own archive. The log knows its history, and how far it must be complete.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 
 pub use access_control::{TokenCommand, TokenCreateArgs, TokenRevokeArgs, TokenRole};
-pub use backup::{BackupCommand, RestoreArgs, RunnerArgs};
+pub use backup::{BackupCommand, EnableArgs, RestoreArgs, RunnerArgs, StoreCommand};
 pub use config::{CheckArgs, ConfigCommand, EditConfigArgs, ImportArgs, ReviewArgs};
 pub use external_proxies::{HaproxyArgs, HaproxyCommand, PgbouncerArgs, PgbouncerCommand};
 pub use init::InitArgs;

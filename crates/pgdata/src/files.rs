@@ -155,6 +155,12 @@ pub fn read_if_there(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
     }
 }
 
+/// `None` if the file does not exist.
+pub fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
+    let Some(bytes) = read_if_there(path)? else { return Ok(None) };
+    serde_json::from_slice(&bytes).map(Some).map_err(io::Error::from).context("parse", path)
+}
+
 /// Whether `path` exists; a dangling symbolic link does. Any other failure is an error, not
 /// `false`.
 pub fn exists(path: &Path) -> Result<bool, FileError> {

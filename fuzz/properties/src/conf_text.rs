@@ -27,6 +27,11 @@ pub fn conf_text(bytes: &[u8]) -> bool {
         howdah_config::schema::conf_syntax::parameters(&text),
         howdah_config::schema::time::parse(&text),
     ));
+    // No client gains by its own address, whatever the lines of `pg_hba` are.
+    let rules = howdah_config::client_rules(text.lines().take(20), Vec::new(), false);
+    let address = [10, 0, 0, 1].into();
+    assert!(rules.gain(address, address).is_none());
+    let _ = rules.gain_of_admitted(address);
     check_connection_string(&text);
     check_configuration_files(bytes);
     let first = text.lines().next().unwrap_or_default();

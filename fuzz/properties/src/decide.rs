@@ -298,7 +298,7 @@ fn server(draw: &mut Draw<'_>, situation: &Situation) -> PgView {
             has_stuck_query: other == 6,
             is_end_exact: other == 7,
             stalled: false,
-            has_unloaded_slot: other == 10,
+            unloaded: (other == 10).then_some(howdah_core::member::view::Unloaded::Slot),
             source: if other == 11 { WalSource::Archive } else { WalSource::Leader },
             in_recovery: draw.flag(),
             following: draw.flag().then(|| (member_name(draw, situation), epoch(draw, situation))),

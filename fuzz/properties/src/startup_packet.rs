@@ -19,6 +19,9 @@ pub fn startup_packet(bytes: &[u8]) -> bool {
         }
     }
     check_error_response(bytes);
+    let is_complete =
+        matches!(whole, Ok(Some((StartupRequest::Startup, length))) if length <= bytes.len());
+    assert_eq!(howdah_proxy::packet::login(bytes).is_some(), is_complete);
     match whole {
         Ok(Some((StartupRequest::Tls, length))) => assert_eq!(length, bytes.len()),
         Ok(Some((_, length))) => assert!((8..=LONGEST).contains(&length)),

@@ -1,4 +1,4 @@
-//! The output of PostgreSQL's programs: `pg_waldump`, `pg_basebackup`, `postgres --version` and
+//! The output of PostgreSQL's programs: `pg_waldump`, `pg_dump`, `pg_restore`, `pg_basebackup`, `postgres --version` and
 //! `postgres --describe-config`; and the log of pgBackRest.
 
 use howdah_backup::pgbackrest::messages;
@@ -11,7 +11,11 @@ use crate::text;
 /// All values that are read from a line occur in it.
 pub fn tool_output(bytes: &[u8]) -> bool {
     let text = text(bytes);
-    let mut accepted = false;
+    // Errors are assigned to objects by the numbers of their lines.
+    let (objects, script) = howdah_migration::read_dump(bytes);
+    assert_eq!(crate::text(&script).matches('\n').count(), text.matches('\n').count() + 1);
+    let mut accepted = !objects.is_empty();
+    assert!(howdah_objects::read_list(&text) <= text.lines().count());
     assert!(!messages::cause(&text).contains(char::is_control));
     assert!(messages::faults(&text).iter().all(|fault| !fault.contains('\n')));
     assert!(source_identity(&text).is_none_or(|it| text.contains(&it.to_string())));

@@ -7,6 +7,7 @@ mod applications;
 mod archive;
 mod history;
 mod locked;
+mod objects;
 mod promise;
 mod proofs;
 mod quiet;

@@ -133,7 +133,7 @@ async fn a_copy_runs_no_jobs_and_leaves_out_what_its_machine_lacks() -> Result<(
     ensure!(
         new.members[0]
             .log()
-            .contains("shared_buffers in the restored postgresql.auto.conf is left out")
+            .contains("shared_buffers in the copied postgresql.auto.conf is left out")
     );
     new.howdah(&["edit-config", "--yes", "-p", "cron.database_name=jobs"])?;
     new.wait_for_problem(0, "WHERE jobid IN (2, 3)").await?;

@@ -61,11 +61,16 @@ async fn a_member_is_built_from_a_backup_and_the_archive_on_another_member() -> 
     let cluster = cluster_with("host", 3, &["host: n3", "use_for_copies: always"]).await?;
     sql(&cluster, "ALTER SYSTEM SET wal_keep_size = 0").await?;
     sql(&cluster, "SELECT pg_reload_conf()").await?;
+    // The creation of the archive takes the same lock, so the first segment may have been sent twice.
+    let collisions = || -> usize {
+        cluster.members.iter().map(|it| it.log().matches("unable to acquire lock").count()).sum()
+    };
+    let at_start = collisions();
     let hold = Hold::new(&cluster, "archive-push")?;
     insert_in_segments(&cluster, 1..=3).await?;
     drop(hold);
     cluster.howdah(&["restore", "--latest", "--dry-run"])?;
-    ensure!(cluster.members.iter().all(|it| !it.log().contains("unable to acquire lock")));
+    ensure!(collisions() == at_start, "segments were sent at the same time");
     sql(&cluster, "CHECKPOINT").await?;
     let member = &cluster.members[usize::from(cluster.leader().await? == 0)];
     let copies = member.copies();

@@ -81,6 +81,9 @@ struct Set {
     #[serde(default)]
     annotation: BTreeMap<String, String>,
     tablespace: Option<Vec<Link>>,
+    /// Only if the backup was named.
+    #[serde(default, rename = "database-ref")]
+    databases: Vec<NamedDatabase>,
     /// The backups that have some of its files.
     reference: Option<Vec<String>>,
     /// It has pages with an invalid checksum.
@@ -88,6 +91,12 @@ struct Set {
     /// The files with such pages, if the backup was named.
     #[serde(default, rename = "error-list")]
     error_list: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct NamedDatabase {
+    oid: u32,
+    name: String,
 }
 
 #[derive(Deserialize)]
@@ -192,6 +201,11 @@ impl Set {
 impl Stanza {
     pub(super) fn archive_id(&self) -> &str {
         self.archive.last().map_or("", |archive| &archive.id)
+    }
+
+    pub(super) fn databases(self) -> BTreeMap<u32, String> {
+        let all = self.backup.into_iter().flat_map(|set| set.databases);
+        all.map(|database| (database.oid, database.name)).collect()
     }
 
     pub(super) fn tablespaces(self) -> Vec<Tablespace> {

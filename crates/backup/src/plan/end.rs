@@ -31,6 +31,14 @@ pub struct End {
     pub falls_short: bool,
 }
 
+impl End {
+    /// For a position in the segment with this number. It has no last commit.
+    pub(super) fn at(number: u64, numbers: &RangeInclusive<u64>) -> Self {
+        let (first, last) = numbers.clone().into_inner();
+        Self { segment: number.clamp(first, last), falls_short: number > last, ..Self::default() }
+    }
+}
+
 /// `numbers` are those of the segments from the start of the backup to the first gap, or to the end of the archive.
 pub(super) async fn find(
     reader: &Reader<'_, impl Engine>,
@@ -45,7 +53,7 @@ pub(super) async fn find(
             return find_restore_point(reader, (path, target), numbers, backup_ended).await;
         }
         Target::Latest => {}
-        Target::Lsn(lsn) => end.segment = (lsn.0 / path.segment_size).clamp(first, last),
+        Target::Lsn(lsn) => end = End::at(lsn.0 / path.segment_size, &numbers),
         Target::Time(micros) => {
             let mut search = Search { reader, path, target, known: BTreeMap::new() };
             end.segment = search.bisect(first, last).await;
@@ -68,11 +76,7 @@ pub(super) async fn find(
         if end.last_commit.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     reader.backwards((path, target), (lowest..=end.segment, 1), visit).await?;
-    end.falls_short = match target {
-        Target::Lsn(lsn) => lsn.0 / path.segment_size > last,
-        Target::Time(_) => end.stop.is_none(),
-        Target::Name(_) | Target::Latest => false,
-    };
+    end.falls_short |= is_time && end.stop.is_none();
     Ok(end)
 }
 

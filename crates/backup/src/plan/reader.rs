@@ -4,7 +4,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use howdah_core::cluster::backup::Target;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::{HistoryEntry, Lsn};
@@ -41,10 +41,16 @@ impl<'a, E: Engine> Reader<'a, E> {
         Ok(Self { site, scratch, data_dir })
     }
 
-    /// Returns the file, and how long this has taken.
-    async fn fetch(&self, path: &WalPath, number: u64) -> Result<(PathBuf, Duration)> {
+    /// The name of a segment, and its place here.
+    fn file(&self, path: &WalPath, number: u64) -> (String, PathBuf) {
         let name = file_name(path.segment(Lsn(number * path.segment_size)), path.segment_size);
         let file = self.scratch.path().join(&name);
+        (name, file)
+    }
+
+    /// Returns the file, and how long this has taken.
+    async fn fetch(&self, path: &WalPath, number: u64) -> Result<(PathBuf, Duration)> {
+        let (name, file) = self.file(path, number);
         let began = Instant::now();
         let fetch = || wal::fetch(self.site.engine, &self.data_dir, &name, &file);
         if fetch().await.is_err() {
@@ -89,29 +95,45 @@ impl<'a, E: Engine> Reader<'a, E> {
         Ok(sample)
     }
 
-    /// Visits these segments from the last one backwards, with the records that continue in the next one. `jobs` of them are
-    /// fetched at a time.
+    /// Folds the records of each of these segments, from the last one backwards, with the records that continue in the next one.
+    /// `jobs` segments are fetched at a time.
+    pub fn fold_backwards<T: Default + Send + 'static>(
+        &self,
+        (path, numbers, jobs): (&WalPath, RangeInclusive<u64>, u32),
+        add: impl Fn(&mut T, Record) + Clone + Send + 'static,
+    ) -> impl Stream<Item = Result<(u64, T)>> {
+        let fetch = move |number| async move { self.fetch(path, number).await.map(|_| number) };
+        let fetched = futures::stream::iter(numbers.rev()).map(fetch).buffered(jobs as usize);
+        fetched.and_then(move |number| {
+            let add = add.clone();
+            async move {
+                let folded = self.fold((path, number), T::default(), add).await?;
+                files::remove_if_there(&self.file(path, number + 1).1)?;
+                Ok((number, folded))
+            }
+        })
+    }
+
+    /// Visits these segments from the last one backwards.
     pub(crate) async fn backwards(
         &self,
         (path, target): (&WalPath, &Target),
         (numbers, jobs): (RangeInclusive<u64>, u32),
         mut visit: impl FnMut(u64, Sample) -> ControlFlow<()>,
     ) -> Result<()> {
-        let fetch =
-            |number| async move { self.fetch(path, number).await.map(|(file, _)| (number, file)) };
-        let mut fetched = futures::stream::iter(numbers.rev()).map(fetch).buffered(jobs as usize);
-        let mut later: Option<PathBuf> = None;
-        while let Some((number, file)) = fetched.next().await.transpose()? {
-            let sample = self.examine(path, number, target).await?;
-            later
-                .replace(file)
-                .iter()
-                .try_for_each(|file| files::remove_if_there(file).map(drop))?;
+        let (target, size) = (target.clone(), path.segment_size);
+        let add = move |sample: &mut Sample, record: Record| {
+            sample.add(&record, &target, Lsn(record.start.0 / size * size))
+        };
+        let mut samples = Box::pin(self.fold_backwards((path, numbers, jobs), add));
+        let mut last = None;
+        while let Some((number, sample)) = samples.try_next().await? {
+            last = Some(self.file(path, number).1);
             if visit(number, sample).is_break() {
                 break;
             }
         }
-        Ok(later.iter().try_for_each(|file| files::remove_if_there(file).map(drop))?)
+        Ok(last.iter().try_for_each(|file| files::remove_if_there(file).map(drop))?)
     }
 
     /// When the timeline that begins at this fork point was promoted, in microseconds since 1970. `None` if that is not in the

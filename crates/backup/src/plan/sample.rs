@@ -94,6 +94,7 @@ mod tests {
                 end: Lsn(number + 1),
                 xid: 7,
                 meaning,
+                detail: None,
                 patches: Vec::new(),
             };
             sample.add(&record, &Target::Time(1_000_000_000), Lsn(0));

@@ -86,6 +86,7 @@ mod tests {
                 end: Lsn(start + 1),
                 xid,
                 meaning,
+                detail: None,
                 patches: Vec::new(),
             });
         }

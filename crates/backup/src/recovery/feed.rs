@@ -172,13 +172,18 @@ impl<'a, E: Engine> Feed<'a, E> {
                 fetched_until = path.after(fetched_until);
                 let halt = self.read(room, &mut cursor, fetched_until.lsn).await?;
                 has_ended = matches!(halt, Halt::ByVisitor | Halt::Invalid(_));
-                until = if has_ended { fetched_until.lsn } else { path.segment_start(cursor.at) };
+                until = match halt {
+                    // PostgreSQL reads the record at which it stops, too. That can end in a segment that was fetched ahead.
+                    Halt::ByVisitor => cursor.at,
+                    Halt::Invalid(_) => fetched_until.lsn,
+                    _ => path.segment_start(cursor.at).min(fetched_until.lsn),
+                };
                 if let Halt::Invalid(why) = halt {
                     *self.failure.lock() =
                         Some(format!("the WAL in the archive is damaged: {why}"));
                 }
             }
-            while next.lsn < until.min(fetched_until.lsn) && ready.send(next).await.is_ok() {
+            while next.lsn < until && ready.send(next).await.is_ok() {
                 next = path.after(next);
             }
             if has_ended {

@@ -123,6 +123,7 @@ async fn plan<'a>(
         accept_gap,
         replaces_nothing: true,
         can_name_backup: false,
+        skips_samples: false,
         ..Request::new(source.target.clone())
     };
     let install = local.postgres.install();
@@ -140,7 +141,8 @@ pub(super) async fn restore_source(local: &LocalBackups, source: &FirstData) -> 
     let (Offer { engine, plan, .. }, _) = Box::pin(plan(local, source, true)).await?;
     rebuild::link_wal_dir(&local.postgres)?;
     local.site(&engine, &local.meter()).restore_standby(plan.route()).await?;
-    Ok(source::set_configuration_aside(&Place::of(local.node.data_dir())?.stage(Stage::New))?)
+    let copy = Place::of(local.node.data_dir())?.stage(Stage::New);
+    Ok(source::adopt_configuration(&local.postgres, &copy).await?)
 }
 
 pub(super) async fn restore_other_cluster(local: &LocalBackups, source: &FirstData) -> Result<()> {

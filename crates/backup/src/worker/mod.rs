@@ -46,6 +46,7 @@ use crate::recovery::Site;
 use crate::{BackupError, Result, scripts};
 pub use heartbeat::flush;
 pub use scheduler::{choose_runner, why_standby_cannot_back_up};
+pub use standby::SPACE_STEP;
 
 /// Conditions that depend on the time are examined at least this often.
 const TICK: Duration = Duration::from_secs(1);

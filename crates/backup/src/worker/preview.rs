@@ -64,7 +64,11 @@ fn all_stores_fail(node: &NodeHandle, facts: &BackupFacts) -> bool {
 }
 
 /// A store has received the WAL before `archived`.
-async fn open(node: &NodeHandle, config: &BackupConfig, (major, archived): (u32, Lsn)) -> Opened {
+pub async fn open(
+    node: &NodeHandle,
+    config: &BackupConfig,
+    (major, archived): (u32, Lsn),
+) -> Opened {
     if store::archive(config, &node.state()).is_none() {
         return Opened::Nothing(BackupConflict::NoArchive.to_string());
     }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use howdah_config::cluster::{self, FromStore};
-use howdah_core::Epoch;
 use howdah_core::cluster::backup::BackupCommand;
 use howdah_core::cluster::settings_history::ChangeSettings;
 use howdah_core::status::ClusterView;
 use howdah_core::text::clip;
+use howdah_core::{Epoch, Settings};
 use howdah_node::{Proposer, clock};
 use tokio::time::timeout;
 
@@ -51,7 +51,9 @@ impl Worker {
 
     async fn store_settings(&self) -> Result<()> {
         let engine = self.engine()?;
-        let text = cluster::for_store(&self.node.state().settings);
+        // The leader's own lines can replace the cluster's.
+        let pg_hba = self.postgres.configuration.configured_hba();
+        let text = cluster::for_store(&Settings { pg_hba, ..self.node.state().settings.clone() });
         if engine.settings().await.ok().flatten().as_ref() == Some(&text) {
             return Ok(());
         }
@@ -104,12 +106,13 @@ pub(super) async fn restore(local: &LocalBackups, engine: &PgBackRest) -> Result
     clip(&mut keys);
     let seen = state.settings_history.version();
     let by = AUTHOR.to_owned();
-    let command = ChangeSettings { seen, settings, keys, by, at: clock::wall() };
+    let command = ChangeSettings { seen, settings, keys, by, at: clock::wall(), is_of_data: false };
     let applied = node.apply(command, Proposer::Member).await;
     applied
         .map_err(|why| BackupError(format!("cannot restore the cluster-wide settings: {why}")))?;
     for change in changes {
-        let value = change.new.unwrap_or_default().replace('\n', "; ");
+        let value = howdah_config::public_value(&change.key, &change.new.unwrap_or_default());
+        let value = value.replace('\n', "; ");
         tracing::info!("restored the old cluster's setting {} = {value}", change.key);
     }
     Ok(())

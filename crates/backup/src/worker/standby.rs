@@ -15,7 +15,7 @@ use crate::{Result, scripts, store};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The published free space changes in these steps.
-const SPACE_STEP: u64 = 64 << 20;
+pub const SPACE_STEP: u64 = 64 << 20;
 const END_OF_WAL: Position = Position { timeline: Timeline(u32::MAX), lsn: Lsn(u64::MAX >> 1) };
 
 impl Worker {

@@ -17,7 +17,7 @@ use crate::pgbackrest::STALL;
 use crate::plan::{Planning, Reader, Request};
 use crate::progress::Meter;
 use crate::recovery::Site;
-use crate::{BackupError, Engine, Result, Scope, drill, file_name, store};
+use crate::{BackupError, Engine, Result, Scope, drill, file_name, private, remove_dir, store};
 
 /// A drill restores the state of this long ago.
 const DRILL_AGE_MS: u64 = 600_000;
@@ -36,6 +36,9 @@ impl Worker {
             let run = view.own_backup_task()?;
             Some((run.clone(), self.store_of(view.state, run)?))
         };
+        if let Err(why) = remove_dir(&private::objects_dir(self.node.data_dir())).await {
+            tracing::warn!(%why, "cannot remove the data of an interrupted restore of tables");
+        }
         loop {
             if let Err(why) = drill::clean(self.node.data_dir()).await {
                 tracing::warn!(%why, "cannot remove the data of a restore drill");
@@ -249,7 +252,7 @@ impl Worker {
         let accept_gap = "`howdah restore --accept-gap`";
         let plan =
             Planning { reader: &reader, contents: &contents, request, accept_gap }.plan().await?;
-        let forecast = forecast(&reader, &plan, &contents.catalog).await?;
+        let forecast = forecast(&reader, (&plan, request), &contents.catalog).await?;
         drop(reader);
         let superuser = &self.node.config.postgresql.authentication.superuser.username;
         let drilled = Box::pin(drill::run(site, (&plan, &forecast), superuser)).await?;

@@ -6,6 +6,17 @@ use jiff::Timestamp;
 
 #[derive(Debug, Subcommand)]
 pub enum BackupCommand {
+    /// Check a store from each member, and switch backups on, or to this store
+    #[command(
+        after_long_help = "Examples:\n  howdah backup enable /mnt/backups\n  howdah backup enable /var/lib/howdah/backups --host n3\n  howdah backup enable --file s3.yml"
+    )]
+    Enable(EnableArgs),
+    #[command(flatten)]
+    Use(StoreCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum StoreCommand {
     /// List the backups, the state of the WAL archive, and the last task
     #[command(after_long_help = "Examples:\n  howdah backup list")]
     List,
@@ -33,6 +44,23 @@ pub enum BackupCommand {
 }
 
 #[derive(Debug, Args)]
+pub struct EnableArgs {
+    /// A directory that all members mount, or s3://, gs:// or azure:// with BUCKET/PATH
+    #[arg(required_unless_present = "file")]
+    pub destination: Option<String>,
+    /// The member that has this directory, if the others do not mount it
+    #[arg(long, value_name = "MEMBER")]
+    pub host: Option<String>,
+    /// YAML file with a section `backup`, for example with credentials; the files that it names by relative paths are copied
+    /// to the members
+    #[arg(short, long, value_name = "FILE")]
+    pub file: Option<std::path::PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
 pub struct RunnerArgs {
     /// Member that does the work (default: a standby)
     #[arg(long, value_name = "NAME")]
@@ -43,9 +71,20 @@ pub struct RunnerArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("action").required(true)))]
+#[command(group(ArgGroup::new("action")))]
+#[command(group(ArgGroup::new("subject").required(true).multiple(true).args(["database", "at", "to_lsn", "to_name", "latest", "undo", "cancel", "discard"])))]
 #[allow(clippy::struct_excessive_bools, reason = "they are flags")]
 pub struct RestoreArgs {
+    /// Restore only this database, into the running cluster; without a target, as it was just before it was dropped
+    #[arg(short, long, value_name = "NAME", conflicts_with_all = ["undo", "cancel", "discard", "keep_closed"])]
+    pub database: Option<String>,
+    /// Restore only this table of the database, with all that went with it; without a target, as it was just before it was
+    /// dropped or truncated; can be repeated
+    #[arg(short, long, value_name = "NAME", requires = "database", conflicts_with = "to_dir")]
+    pub table: Vec<String>,
+    /// Give the restored database or table this name
+    #[arg(long, value_name = "NAME", requires = "database", conflicts_with = "to_dir")]
+    pub into: Option<String>,
     /// Restore the commits up to this time, which must have an offset or a zone: '2030-05-01 14:30:00+02'
     #[arg(long, value_name = "TIME", value_parser = time, group = "action")]
     pub at: Option<Timestamp>,
@@ -84,7 +123,7 @@ pub struct RestoreArgs {
     pub keep_closed: bool,
     /// Leave the cluster as it is, and start a private server with the restored data in this new directory; run it on
     /// a member, as root or as PostgreSQL's user
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["cancel", "discard"])]
+    #[arg(long, value_name = "DIR", requires = "action", conflicts_with_all = ["cancel", "discard"])]
     pub to_dir: Option<std::path::PathBuf>,
     /// Only show what the restore would do
     #[arg(long)]

@@ -85,6 +85,7 @@ pub struct ImportArgs {
 
 fn assignment(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("write a key, an equals sign and a value")?;
-    // A space at the end can matter, as in `log_line_prefix`.
-    Ok((key.trim().to_owned(), value.trim_start().to_owned()))
+    // Spaces can matter, as in `log_line_prefix`, unless they stand on both sides of the sign, or before a quote.
+    let is_padded = key.ends_with(' ') || value.trim_start().starts_with(['\'', '[', '{']);
+    Ok((key.trim().to_owned(), if is_padded { value.trim_start() } else { value }.to_owned()))
 }

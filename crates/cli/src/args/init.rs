@@ -34,6 +34,9 @@ pub struct InitArgs {
     /// Directory of the replicated log on the members
     #[arg(long, value_name = "PATH", default_value = "/var/lib/howdah/raft")]
     pub raft_dir: PathBuf,
+    /// Store backups in this directory, which all members mount, or in s3://, gs:// or azure://BUCKET/PATH
+    #[arg(long, value_name = "DESTINATION", conflicts_with = "from_backup")]
+    pub backup: Option<String>,
     /// Restore the data from the backups in this destination, and store new ones there
     #[arg(long, value_name = "DESTINATION")]
     pub from_backup: Option<String>,

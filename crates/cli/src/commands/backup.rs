@@ -7,7 +7,7 @@ use howdah_core::report::ClusterReport;
 use howdah_core::text::plain;
 use howdah_rpc::control::{BackupKeyRequest, BackupTask, BackupsRequest, StartBackupTaskRequest};
 
-use crate::args::{BackupCommand, Format, Global};
+use crate::args::{Format, Global, StoreCommand};
 use crate::client;
 use crate::failure::{DONE, Failure, REFUSED};
 use crate::output::backups::{BackupsView, KeyView, TaskView};
@@ -40,26 +40,26 @@ impl ProgressLines {
     }
 }
 
-pub(super) async fn run(global: &Global, command: BackupCommand) -> Result<u8, Failure> {
+pub(super) async fn run(global: &Global, command: StoreCommand) -> Result<u8, Failure> {
     let client::Reached { mut client, status, .. } =
         client::reach(&client::endpoints(global)?).await?;
     let (task, runner) = match command {
-        BackupCommand::List => {
+        StoreCommand::List => {
             let view =
                 BackupsView::from(client.backups(BackupsRequest::default()).await?.into_inner());
             output::print(&render(global.output, &view, || view.text())?)?;
             return Ok(if view.has_store_error() { REFUSED } else { DONE });
         }
-        BackupCommand::Key => {
+        StoreCommand::Key => {
             let view =
                 KeyView { key: client.backup_key(BackupKeyRequest {}).await?.into_inner().key };
             output::print(&render(global.output, &view, || format!("{}\n", view.key))?)?;
             return Ok(DONE);
         }
-        BackupCommand::Run { full, runner } => (if full { "full" } else { "incremental" }, runner),
-        BackupCommand::Verify(runner) => ("verify", runner),
-        BackupCommand::Expire(runner) => ("expire", runner),
-        BackupCommand::Drill(runner) => ("drill", runner),
+        StoreCommand::Run { full, runner } => (if full { "full" } else { "incremental" }, runner),
+        StoreCommand::Verify(runner) => ("verify", runner),
+        StoreCommand::Expire(runner) => ("expire", runner),
+        StoreCommand::Drill(runner) => ("drill", runner),
     };
     let request = StartBackupTaskRequest {
         task: task.to_owned(),

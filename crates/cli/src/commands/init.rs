@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use howdah_config::HostPort;
-use howdah_core::text::shell_word;
+use howdah_core::text::{shell_path, shell_word};
 use howdah_pki::ca::{LIFETIME, check_host};
 use howdah_pki::files::{self, CA_KEY, CERT, KEY};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role};
@@ -185,7 +185,7 @@ pub(super) fn renewal_by_hand(dir: &Path, name: &str) -> String {
         "{name} does not get the CA's key, so its certificate ends after {} days, and `howdah doctor` says so in time; \
          `howdah pki renew {dir}/{name}/{TLS} --dir {dir}/{PKI}` renews it",
         LIFETIME.as_secs() / (24 * 3600),
-        dir = dir.display()
+        dir = shell_path(dir)
     )
 }
 
@@ -291,7 +291,8 @@ fn for_people(view: &InitView, started: Option<&MemberArg>) -> String {
         false => format!(
             "certificates are valid for {} days; to renew one, run \
              `howdah pki renew {dir}/NAME/{TLS} --dir {dir}/{PKI}`, and copy {CERT} and {KEY} to the member",
-            LIFETIME.as_secs() / (24 * 3600)
+            LIFETIME.as_secs() / (24 * 3600),
+            dir = shell_path(&view.dir)
         ),
     };
     let lines: String = view.members.iter().map(|member| format!("{}\n", member.install)).collect();

@@ -20,7 +20,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<u8, Failu
     let client::Reached { mut client, status, .. } =
         client::reach(&client::endpoints(global)?).await?;
     let mut request = RestoreRequest {
-        action: Some(action(args)),
+        action: action(args),
         from_backup: args.from.clone().unwrap_or_default(),
         accept_gap: args.accept_gap,
         dry_run: false,
@@ -109,8 +109,9 @@ fn outcome(plan: &RestorePlan, is_latest: bool) -> String {
     format!("{end}\n{next}\n")
 }
 
-fn action(args: &RestoreArgs) -> Action {
+pub(super) fn action(args: &RestoreArgs) -> Option<Action> {
     let flags = [
+        (args.latest, Action::Latest(true)),
         (args.undo, Action::Undo(true)),
         (args.cancel, Action::Cancel(true)),
         (args.discard, Action::Discard(true)),
@@ -119,9 +120,7 @@ fn action(args: &RestoreArgs) -> Action {
     let target = time
         .or(args.to_lsn.map(|lsn| Action::ToLsn(lsn.0)))
         .or(args.to_name.clone().map(Action::ToName));
-    target
-        .or(flags.into_iter().find(|(is_set, _)| *is_set).map(|(_, action)| action))
-        .unwrap_or(Action::Latest(true))
+    target.or(flags.into_iter().find(|(is_set, _)| *is_set).map(|(_, action)| action))
 }
 
 async fn until_writable(global: &Global) -> Result<(), Failure> {

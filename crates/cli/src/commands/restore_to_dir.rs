@@ -125,9 +125,13 @@ async fn restore(
         accept_gap: args.accept_gap,
         replaces_nothing: true,
         can_name_backup: true,
+        skips_samples: false,
     };
-    let restore =
+    let mut restore =
         Box::pin(PrivateRestore::plan(config, &request, sources)).await.map_err(refused)?;
+    if let Some(database) = &args.database {
+        restore.limit_to(database).await.map_err(refused)?;
+    }
     let backup = &restore.offer.plan.backup;
     let forecast = &restore.offer.forecast;
     let has_two_stores = config.backup.as_ref().is_some_and(|backup| backup.second.is_some());

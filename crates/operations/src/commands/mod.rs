@@ -8,6 +8,7 @@ pub mod actions;
 mod apply;
 pub(crate) mod backups;
 pub(crate) mod drill;
+pub(crate) mod enable_backups;
 pub(crate) mod end_session;
 mod failover;
 pub(crate) mod fence;
@@ -24,6 +25,7 @@ mod reload;
 mod restart;
 mod restart_agent;
 mod restore;
+mod restore_objects;
 pub mod schedule;
 pub mod settings;
 pub mod standby_cluster;
@@ -57,10 +59,15 @@ type Steps = Streaming<Progress>;
 
 #[derive(Clone)]
 pub struct ControlService {
-    pub local: Local,
+    local: Local,
+    route_versions: queries::routes::Versions,
 }
 
 impl ControlService {
+    pub fn new(local: Local) -> Self {
+        Self { local, route_versions: Default::default() }
+    }
+
     /// Starts the operation that `create` makes of the request, and responds with its progress.
     fn start<R, P>(&self, request: Request<R>, create: impl FnOnce(R) -> P) -> Answer<Steps>
     where
@@ -109,11 +116,20 @@ impl Control for ControlService {
     }
 
     async fn routes(&self, request: Request<RoutesRequest>) -> Answer<RoutesResponse> {
+        let caller = Caller::from_request(&request);
+        let (node, versions) = (&self.local.node, &self.route_versions);
+        let routes = queries::routes::answer(node, versions, request.into_inner(), &caller).await;
+        Ok(Response::new(routes))
+    }
+
+    async fn client_rules(
+        &self,
+        request: Request<howdah_rpc::control::ClientRulesRequest>,
+    ) -> Answer<howdah_rpc::control::ClientRulesResponse> {
         let from =
             request.extensions().get::<howdah_rpc::access::Caller>().and_then(|caller| caller.from);
-        Ok(Response::new(
-            queries::routes::answer(&self.local.node, request.into_inner(), from).await,
-        ))
+        let known = request.get_ref().known_version;
+        Ok(Response::new(queries::client_rules::answer(&self.local.node, known, from).await))
     }
 
     async fn history(&self, _: Request<HistoryRequest>) -> Answer<HistoryResponse> {
@@ -345,6 +361,21 @@ impl Control for ControlService {
         restore::answer(&self.local, &caller, request.into_inner()).await.map(Response::new)
     }
 
+    type RestoreObjectsStream = ReceiverStream<Result<RestoreObjectsResponse, Status>>;
+    async fn restore_objects(
+        &self,
+        request: Request<RestoreObjectsRequest>,
+    ) -> Answer<Self::RestoreObjectsStream> {
+        let caller = Caller::from_request(&request);
+        let responses = restore_objects::start(&self.local.node, caller, request.into_inner())?;
+        Ok(Response::new(ReceiverStream::new(responses)))
+    }
+
+    type EnableBackupsStream = Steps;
+    async fn enable_backups(&self, request: Request<EnableBackupsRequest>) -> Answer<Steps> {
+        self.start(request, |request| request)
+    }
+
     async fn backup_key(&self, request: Request<BackupKeyRequest>) -> Answer<BackupKeyResponse> {
         backups::key(&self.local.node, &Caller::from_request(&request)).await.map(Response::new)
     }
@@ -353,7 +384,7 @@ impl Control for ControlService {
         &self,
         _: Request<BackupSectionRequest>,
     ) -> Answer<BackupSectionResponse> {
-        let common = howdah_config::common::document(&self.local.node.configured().file)
+        let common = howdah_config::common::document(&self.local.node.configured())
             .map_err(|why| ErrorReason::Refused.status(why.to_string()))?;
         Ok(Response::new(BackupSectionResponse {
             json: common["backup"].to_string(),

@@ -43,14 +43,6 @@ pub(super) async fn answer(
     }
 
     let (target, undo) = match request.action {
-        Some(Action::AtMicros(micros)) => (Target::Time(micros), false),
-        Some(Action::ToLsn(lsn)) => (Target::Lsn(Lsn(lsn)), false),
-        Some(Action::ToName(ref name))
-            if (1..=MAX_NAME).contains(&name.len()) && !name.contains(char::is_control) =>
-        {
-            (Target::Name(name.clone()), false)
-        }
-        Some(Action::Latest(true)) => (Target::Latest, false),
         Some(Action::Undo(true)) => (Target::Latest, true),
         Some(Action::ArchiveNow(true)) => {
             let failed = || refused("the leader has not archived its WAL; see `howdah doctor`");
@@ -72,10 +64,7 @@ pub(super) async fn answer(
             let task = backups::run(node, caller, begin).await?;
             return Ok(RestoreResponse { task: Some(task), ..RestoreResponse::default() });
         }
-        _ => {
-            let text = "the request contains no valid target; a name has 1 to 63 bytes";
-            return Err(Status::invalid_argument(text));
-        }
+        ref other => (target(other.as_ref().unwrap_or(&Action::Latest(false)))?, false),
     };
     if let Some(other) =
         state.activities().find(|activity| activity.refuses(ActivityRequest::Restore))
@@ -85,6 +74,23 @@ pub(super) async fn answer(
     let from = Some(request.from_backup.clone()).filter(|label| !label.is_empty());
     let wanted = Request { undo, from, accept_gap: request.accept_gap, ..Request::new(target) };
     Box::pin(plan_and_begin(local, caller, &request, &wanted)).await
+}
+
+pub(super) fn target(action: &Action) -> Result<Target, Status> {
+    Ok(match action {
+        Action::AtMicros(micros) => Target::Time(*micros),
+        Action::ToLsn(lsn) => Target::Lsn(Lsn(*lsn)),
+        Action::ToName(name)
+            if (1..=MAX_NAME).contains(&name.len()) && !name.contains(char::is_control) =>
+        {
+            Target::Name(name.clone())
+        }
+        Action::Latest(true) => Target::Latest,
+        _ => {
+            let text = "the request contains no valid target; a name has 1 to 63 bytes";
+            return Err(Status::invalid_argument(text));
+        }
+    })
 }
 
 async fn plan_and_begin(

@@ -216,7 +216,7 @@ pub async fn checked(
     clip(&mut keys);
     let settings = edited.settings;
     let by = caller.name();
-    let change = ChangeSettings { seen, settings, keys, by, at: clock::wall() };
+    let change = ChangeSettings { seen, settings, keys, by, at: clock::wall(), is_of_data: false };
     Ok((response, (!changes.is_empty()).then_some(change)))
 }
 
@@ -263,7 +263,13 @@ fn requested(state: &ClusterState, request: &EditConfigRequest) -> Result<Edit, 
                 "version {number} is not kept; see `howdah config history`"
             ))
         };
-        return Ok(Edit::Restore(Box::new(found.ok_or_else(missing)?.settings)));
+        let mut settings = found.ok_or_else(missing)?.settings;
+        if let Some(adopted) = &state.settings_history.adopted_hba
+            && number < adopted.version
+        {
+            settings.pg_hba.clone_from(&adopted.lines);
+        }
+        return Ok(Edit::Restore(Box::new(settings)));
     }
     if request.json.len() > MAX_DOCUMENT {
         return Err(EditError::Malformed(format!(

@@ -30,6 +30,8 @@ pub enum SideFile {
     Certificates,
     /// The directory for pgBackRest's configuration, scripts, and the data of a restore drill.
     Backup,
+    /// The directory with the section and the secrets that `howdah backup enable` has set.
+    Store,
     /// Keeps room for a start on a full volume.
     Reserve,
     /// The directory of saved diverged WAL.
@@ -75,6 +77,7 @@ impl SideFile {
             Self::Sockets => ".sock",
             Self::Certificates => ".tls",
             Self::Backup => ".backup",
+            Self::Store => ".store",
             Self::Reserve => ".reserve",
             Self::LostWal => ".lost",
             Self::KeptWal => ".kept-wal",

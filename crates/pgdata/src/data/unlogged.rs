@@ -69,7 +69,10 @@ impl KeptFile {
     /// Where it is kept; `None` if the path is not that of a relation.
     pub fn kept_in(&self, data_dir: &Path) -> Option<PathBuf> {
         let is_inside = self.path.components().all(|part| matches!(part, Component::Normal(_)));
-        let database = self.path.parent().filter(|_| is_inside)?;
+        if !is_inside {
+            return None;
+        }
+        let database = self.path.parent()?;
         let parent =
             database.parent().filter(|dir| *dir == "base" || dir.starts_with("pg_tblspc"))?;
         Some(
@@ -83,10 +86,12 @@ impl KeptFile {
 }
 
 /// The directories that contain those of the databases.
-pub fn tablespace_dirs(data_dir: &Path, major: u32) -> Vec<PathBuf> {
-    let links = entries(&data_dir.join("pg_tblspc")).unwrap_or_default();
-    let others = links.iter().flat_map(|dir| version_dirs(dir, major).unwrap_or_default());
-    [data_dir.join("base")].into_iter().chain(others).collect()
+pub fn tablespace_dirs(data_dir: &Path, major: u32) -> Result<Vec<PathBuf>, FileError> {
+    let mut dirs = vec![data_dir.join("base")];
+    for link in entries(&data_dir.join("pg_tblspc"))? {
+        dirs.extend(version_dirs(&link, major)?);
+    }
+    Ok(dirs)
 }
 
 /// The number with which the name of a database's directory, or of a relation's file, begins.
@@ -108,7 +113,7 @@ pub fn files_in(database: &Path) -> Result<(Vec<PathBuf>, Vec<PathBuf>), FileErr
 pub fn link(data_dir: &Path, major: u32, has_checksums: bool) -> Result<Vec<KeptFile>, FileError> {
     discard(data_dir, major)?;
     let mut kept = Vec::new();
-    for parent in tablespace_dirs(data_dir, major) {
+    for parent in tablespace_dirs(data_dir, major)? {
         for database in entries(&parent)? {
             let Some(oid) = number(&database) else { continue };
             let (initial, present) = files_in(&database)?;
@@ -123,11 +128,11 @@ pub fn link(data_dir: &Path, major: u32, has_checksums: bool) -> Result<Vec<Kept
                 fs::create_dir_all(&dir).context("create", &dir)?;
                 let name = path.file_name().unwrap_or_default();
                 let is_main_fork = !name.as_encoded_bytes().contains(&b'_');
-                match gist_pages.get(&number(&path)).copied().flatten().filter(|_| is_main_fork) {
-                    Some(page_bytes) => {
+                match gist_pages.get(&number(&path)).copied().flatten() {
+                    Some(page_bytes) if is_main_fork => {
                         gist::copy(&path, &dir.join(name), page_bytes, has_checksums, note_step)?
                     }
-                    None => fs::hard_link(&path, dir.join(name)).context("link", &path)?,
+                    _ => fs::hard_link(&path, dir.join(name)).context("link", &path)?,
                 }
                 let bytes = path.metadata().context("examine", &path)?.len();
                 kept.push(KeptFile {
@@ -156,8 +161,8 @@ pub fn is_kept(data_dir: &Path) -> bool {
     own_file(data_dir, MANIFEST).exists()
 }
 
-pub fn manifest(data_dir: &Path) -> Option<Manifest> {
-    serde_json::from_slice(&fs::read(own_file(data_dir, MANIFEST)).ok()?).ok()
+pub fn manifest(data_dir: &Path) -> Result<Option<Manifest>, FileError> {
+    files::read_json(&own_file(data_dir, MANIFEST))
 }
 
 /// Lets the next promotion put the files back. Returns false if some are missing.
@@ -198,7 +203,7 @@ pub fn discard(data_dir: &Path, major: u32) -> Result<(), FileError> {
     for name in [READY, MANIFEST] {
         files::remove_if_there(&own_file(data_dir, name))?;
     }
-    let mut kept = tablespace_dirs(data_dir, major).into_iter().map(|dir| dir.join(KEPT));
+    let mut kept = tablespace_dirs(data_dir, major)?.into_iter().map(|dir| dir.join(KEPT));
     kept.try_for_each(|dir| if dir.exists() { files::remove_tree(&dir) } else { Ok(()) })
 }
 
@@ -244,7 +249,7 @@ mod tests {
         put_back();
         assert!(!data.join(kept[0]).exists(), "the position was not compared");
 
-        assert!(make_ready(data, &manifest(data).unwrap()).unwrap());
+        assert!(make_ready(data, &manifest(data).unwrap().unwrap()).unwrap());
         assert_eq!(result(data), PutBack::Nothing);
         put_back();
         assert_eq!(result(data), PutBack::All);
@@ -252,6 +257,18 @@ mod tests {
         kept.iter()
             .for_each(|name| assert_eq!(fs::read_to_string(data.join(name)).unwrap(), *name));
         assert!(!make_ready(data, &all).unwrap());
+    }
+
+    #[test]
+    fn what_cannot_be_read_does_not_count_as_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path();
+        assert_eq!(manifest(data).unwrap(), None);
+        fs::create_dir_all(own_file(data, MANIFEST)).unwrap();
+        assert!(manifest(data).is_err());
+        fs::create_dir(data.join("pg_tblspc")).unwrap();
+        fs::write(data.join("pg_tblspc/9"), "no directory").unwrap();
+        assert!(tablespace_dirs(data, 15).is_err());
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 mod backends;
 mod clients;
+mod copy;
 mod prepared;
 mod probe;
 mod text_row;
@@ -526,9 +527,7 @@ pub fn get<'a, T: tokio_postgres::types::FromSql<'a>>(
 }
 
 /// Quotes an identifier.
-pub fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
+pub use howdah_core::text::sql_name as identifier;
 
 /// Quotes a string, independently of `standard_conforming_strings`.
 pub fn literal(text: &str) -> String {

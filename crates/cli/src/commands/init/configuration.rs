@@ -18,15 +18,13 @@ use crate::member_file::{Address, MemberFile, quoted as yaml_text};
 /// The end of the section `postgresql`, and the settings of the new cluster.
 const TAIL: &str = "  # Lets psql find the local socket.
   system_socket: true
+# Use the same values in every member's file. `howdah edit-config` changes them later.
 bootstrap:
-  dcs:
-    # Use the same values in every member's file. `howdah edit-config` changes them later.
-";
-
-const HBA: &str = "    postgresql:
-      # Clients log in over TLS with a password. On the local socket, operating system users can log in
-      # only as the role with their own name.
-      pg_hba:
+  # With these, `howdah backup enable` needs no restart of PostgreSQL.
+  initdb: [{ set: archive_mode=always }, { set: archive_command=true }]
+  # Clients log in over TLS with a password. On the local socket, operating system users can log in
+  # only as the role with their own name. Existing data keeps its own lines instead.
+  pg_hba:
 ";
 
 /// Returns the configuration of each member.
@@ -50,9 +48,8 @@ pub(super) fn configurations(
         );
     }
     tail += TAIL;
-    tail += HBA;
-    tail.extend(INITIAL_HBA.map(|line| format!("        - {line}\n")));
-    tail.extend(source.map(|source| source.settings));
+    tail.extend(INITIAL_HBA.map(|line| format!("    - {line}\n")));
+    tail.extend(source.map(|source| format!("  dcs:\n{}", source.settings)));
     members.iter().map(|member| yaml(args, members, member, &tail)).collect()
 }
 
@@ -99,12 +96,27 @@ fn yaml(args: &InitArgs, members: &[MemberArg], member: &MemberArg, tail: &str) 
     if member.is_witness {
         return file.yaml_of_witness() + &tags;
     }
-    file.yaml() + &from_backup(args).unwrap_or_default() + &tags
+    file.yaml() + &backup_section(args).unwrap_or_default() + &tags
 }
 
 /// The section `backup`.
-fn from_backup(args: &InitArgs) -> Option<String> {
-    let destination = args.from_backup.as_deref()?;
+fn backup_section(args: &InitArgs) -> Option<String> {
+    let destination = args.backup.as_ref().or(args.from_backup.as_ref())?;
+    let credentials = if destination.starts_with("s3://") {
+        "  s3_credentials: { inherit_from_iam_role: true }\n"
+    } else {
+        ""
+    };
+    Some(format!(
+        "# Add the endpoint, the credentials and the encryption key of the store: see docs/backups.md.\n\
+         backup:\n  destination_path: {}\n{credentials}{}",
+        yaml_text(destination),
+        if args.from_backup.is_some() { first_data(args) } else { String::new() }
+    ))
+}
+
+/// The section `backup.bootstrap`.
+fn first_data(args: &InitArgs) -> String {
     let time = args.at.map_or("latest".to_owned(), |at| at.to_string());
     let archive = args
         .archive
@@ -115,17 +127,7 @@ fn from_backup(args: &InitArgs) -> Option<String> {
         .store_as_of
         .map(|at| format!("    store_as_of: {}\n", yaml_text(at.to_string())))
         .unwrap_or_default();
-    let credentials = if destination.starts_with("s3://") {
-        "  s3_credentials: { inherit_from_iam_role: true }\n"
-    } else {
-        ""
-    };
-    Some(format!(
-        "# Add the endpoint, the credentials and the encryption key of the store: see docs/backups.md.\n\
-         backup:\n  destination_path: {}\n{credentials}  bootstrap:\n    time: {}\n{archive}{as_of}",
-        yaml_text(destination),
-        yaml_text(time)
-    ))
+    format!("  bootstrap:\n    time: {}\n{archive}{as_of}", yaml_text(time))
 }
 
 /// Checks the configurations as `howdah config check --static` does on the members, and returns the warnings.

@@ -31,12 +31,18 @@ names_in() {
   grep -E '^(scope|name):' "$1/howdah.yml" | sed 's/ #.*//' | tr -d "\"' \r" | sort
 }
 
+# The configuration names a certificate, but one of its files is missing.
+has_lost_keys() {
+  grep -qsF "$home/tls/" "$home/howdah.yml" &&
+    { [ ! -s "$home/tls/ca.crt" ] || [ ! -s "$home/tls/tls.crt" ] || [ ! -s "$home/tls/tls.key" ]; }
+}
+
 require_own_files() {
   hint="choose another machine, or, if that member is no longer needed, remove it and its files as in docs/uninstall.md"
   if [ -e "$home/tls/ca.crt" ] && [ -e "$stage/tls/ca.crt" ]; then
     # The installed file can contain further CAs.
     ! grep -qvxFf "$home/tls/ca.crt" "$stage/tls/ca.crt" || refuse "$home has the files of another cluster; $hint"
-  elif [ -e "$home/tls/ca.crt" ] || [ -e "$stage/tls/ca.crt" ]; then
+  elif [ -e "$home/tls/ca.crt" ] || { [ -e "$stage/tls/ca.crt" ] && ! has_lost_keys; }; then
     refuse "$home has the files of another cluster; $hint"
   fi
   [ ! -e "$home/howdah.yml" ] || [ "$(names_in "$home")" = "$(names_in "$stage")" ] ||
@@ -89,7 +95,7 @@ check_machine() {
 }
 
 needs_files() {
-  [ ! -e "$home/howdah.yml" ] ||
+  [ ! -e "$home/howdah.yml" ] || { $may_replace && has_lost_keys; } ||
     { $may_replace && ! cmp -s "$stage/howdah.yml" "$home/howdah.yml" && ! howdah ready >/dev/null 2>&1; }
 }
 

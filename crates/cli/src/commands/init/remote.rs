@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use howdah_core::text::shell_word;
 use tokio::time::Instant;
 
+use super::MemberArg;
 use super::install::{HOME, Installation, set_owners};
 use crate::client::Endpoints;
 use crate::commands::ready::ask_member;
@@ -79,24 +80,32 @@ Ok(Seen::Stuck(Failure::Error(format!(
     Ok(())
 }
 
-impl Installation {
-    /// Runs a function of the script as root. Returns whether it has succeeded.
-    fn run(&self, function: &str, purpose: Purpose) -> Result<bool, Failure> {
-        let script = self.script(function, purpose)?;
-        if self.member.login == "root" {
-            return self.ssh("sh", Some(&script));
+impl MemberArg {
+    /// Returns whether the script has succeeded.
+    pub fn run_as_root(&self, script: &str, output: impl Into<Stdio>) -> Result<bool, Failure> {
+        if self.login == "root" {
+            return self.ssh("sh", Some(script), output);
         }
         // sudo may ask for a password, so the script cannot arrive on the input of the same session.
         let file = format!("/tmp/howdah-install-{:032x}", rand::random::<u128>());
-        Ok(self.ssh(&format!("sh -c 'umask 077; set -C; cat >{file}'"), Some(&script))?
-            && self.ssh(
-                &format!("sh -c 'trap \"rm -f {file}\" EXIT HUP INT TERM; sudo /bin/sh {file}'"),
-                None,
-            )?)
+        Ok(self.ssh(
+            &format!("sh -c 'umask 077; set -C; cat >{file}'"),
+            Some(script),
+            io::stderr(),
+        )? && self.ssh(
+            &format!("sh -c 'trap \"rm -f {file}\" EXIT HUP INT TERM; sudo /bin/sh {file}'"),
+            None,
+            output,
+        )?)
     }
 
     /// Without `input`, the command gets the terminal.
-    fn ssh(&self, command: &str, input: Option<&str>) -> Result<bool, Failure> {
+    fn ssh(
+        &self,
+        command: &str,
+        input: Option<&str>,
+        output: impl Into<Stdio>,
+    ) -> Result<bool, Failure> {
         let mut ssh = Command::new("ssh");
         ssh.args([
             if input.is_some() { "-T" } else { "-tt" },
@@ -104,10 +113,9 @@ impl Installation {
             "-oConnectTimeout=30",
             "-oLogLevel=error",
         ])
-        .args([&format!("{}@{}", self.member.login, self.member.host), command])
+        .args([&format!("{}@{}", self.login, self.host), command])
         .stdin(if input.is_some() { Stdio::piped() } else { Stdio::inherit() })
-        // The standard output is for the result, which a program may read.
-        .stdout(io::stderr());
+        .stdout(output);
         let mut ssh = ssh.spawn().map_err(Failure::io("cannot run ssh"))?;
         let is_sent = ssh
             .stdin
@@ -115,6 +123,15 @@ impl Installation {
             .zip(input)
             .is_none_or(|(mut to, text)| to.write_all(text.as_bytes()).is_ok());
         Ok(ssh.wait().map_err(Failure::io("cannot wait for ssh"))?.success() && is_sent)
+    }
+}
+
+impl Installation {
+    /// Runs a function of the script as root. Returns whether it has succeeded.
+    fn run(&self, function: &str, purpose: Purpose) -> Result<bool, Failure> {
+        let script = self.script(function, purpose)?;
+        // The standard output is for the result, which a program may read.
+        self.member.run_as_root(&script, io::stderr())
     }
 
     /// The call comes last, so a script that arrives incomplete does nothing.
@@ -148,7 +165,7 @@ impl Installation {
 }
 
 /// The commands that create the contents of `root.join(dir)`. `echo` is a part of the shell, so no key is an argument of a process.
-fn write_files(root: &Path, dir: &Path) -> io::Result<Vec<String>> {
+pub fn write_files(root: &Path, dir: &Path) -> io::Result<Vec<String>> {
     let mut lines = Vec::new();
     for entry in fs::read_dir(root.join(dir))? {
         let path = dir.join(entry?.file_name());

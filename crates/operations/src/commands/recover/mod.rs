@@ -202,7 +202,8 @@ fn first_commands(
             Settings { synchronous_mode_strict: false, not_strict, ..state.settings.clone() };
         let seen = state.settings_history.version();
         let keys = "synchronous_mode_strict".to_owned();
-        commands.push(ChangeSettings { seen, settings, keys, by: who, at }.into());
+        commands
+            .push(ChangeSettings { seen, settings, keys, by: who, at, is_of_data: false }.into());
     }
     commands.push(EndAudit { id, end: AuditEnd::new(at, Ok(Success::Recovered)) }.into());
     commands

@@ -5,7 +5,7 @@ use std::time::Duration;
 use howdah_consensus::Survey;
 use howdah_core::cluster::operation::OperationError;
 use howdah_core::cluster::plans::recovery::{Loss, RecoveryPlan};
-use howdah_core::text::list;
+use howdah_core::text::{list, shell_option};
 use howdah_core::{ClusterState, MemberName, Position, WallTime, level};
 use howdah_node::clock;
 use howdah_rpc::control::{self, RecoverRequest, RecoverResponse};
@@ -68,10 +68,12 @@ pub(super) fn describe(
     };
     let (after, leader) =
         state.after_recovery(plan, &members.iter().filter_map(end_of).collect::<Vec<_>>());
-    let of_strict_mode = leader
-        // The election ends the recorded quorum, so the default lets commits continue.
-        .filter(|_| !request.allow_async && after.settings.is_always_strict())
-        .and_then(|name| of_strict_mode(&after, plan, &name));
+    // The election ends the recorded quorum, so the default lets commits continue.
+    let stays_strict = !request.allow_async && after.settings.is_always_strict();
+    let of_strict_mode = match leader {
+        Some(name) if stays_strict => of_strict_mode(&after, plan, &name),
+        _ => None,
+    };
     let commits_wait = of_strict_mode.is_some();
     let mut warnings =
         if plan.overrules.is_none() { of_lost_members(state, plan) } else { Vec::new() };
@@ -97,6 +99,7 @@ pub(super) fn describe(
         ));
     }
     warnings.extend(best.and_then(|(end, _)| of_slots(state, members, end)));
+    let uses_archive = archive.replayed.is_some() && loss != Loss::Nothing;
     RecoverResponse {
         survivors: members
             .iter()
@@ -109,12 +112,7 @@ pub(super) fn describe(
         last_contact_ms: last_contact.unwrap_or_default().0,
         last_commit_ms: best.and_then(|(_, at)| at).unwrap_or_default().0,
         loses_nothing: loss == Loss::Nothing,
-        possible_loss: loss.to_string()
-            + if archive.replayed.is_some() && loss != Loss::Nothing {
-                " or the archive"
-            } else {
-                ""
-            },
+        possible_loss: format!("{loss}{}", if uses_archive { " or the archive" } else { "" }),
         warnings,
         commits_wait,
         epoch: state.epoch().0,
@@ -155,7 +153,12 @@ fn of_strict_mode(
         .filter(|name| !state.are_at_same_site(name, leader) && !blocks(name))
         .find_map(|name| state.site_of(name));
     let or_move = other_site
-        .map(|site| format!(" at the site of {leader}, or until `howdah switchover --site {site}`"))
+        .map(|site| {
+            format!(
+                " at the site of {leader}, or until `howdah switchover {}`",
+                shell_option("--site", site)
+            )
+        })
         .unwrap_or_default();
     blocks(leader).then(|| {
         format!(

@@ -11,7 +11,7 @@ use howdah_core::cluster::upgrade::Upgraded;
 use howdah_core::forecast::{Check, Precondition, first_unmet};
 use howdah_core::message::{duration, size};
 use howdah_core::status::ClusterView;
-use howdah_core::text::list;
+use howdah_core::text::{list, shell_word};
 use howdah_node::clock;
 
 use super::questions::{Question, ask};
@@ -36,7 +36,7 @@ impl Undo {
             None => Err(NOT_KEPT.to_owned()),
         };
         let other_way = store::old_archive_name(&state).zip(node.config.backup.as_ref()).map(|(name, backup)| {
-            format!("\nto restore it as a new cluster, use `howdah init --from-backup {} --archive {name}`", backup.destination)
+            format!("\nto restore it as a new cluster, use `howdah init --from-backup {} --archive {}`", shell_word(&backup.destination), shell_word(&name))
         });
         let way_back = verdict(
             Precondition::WayBack,

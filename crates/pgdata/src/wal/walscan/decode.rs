@@ -7,16 +7,17 @@ use std::path::PathBuf;
 
 use howdah_core::Lsn;
 
+use super::detail::{RelationFile, effects};
 use super::record::HEADER;
 
 const XLOG: u8 = 0;
-const TRANSACTION: u8 = 1;
-const DATABASE: u8 = 4;
+pub(super) const TRANSACTION: u8 = 1;
+pub(super) const DATABASE: u8 = 4;
 const TABLESPACE: u8 = 5;
 const STANDBY: u8 = 8;
-const HEAP: u8 = 10;
+pub(super) const HEAP: u8 = 10;
 /// The tablespace of the catalogs that all databases share.
-const GLOBAL: u32 = 1664;
+pub(super) const GLOBAL: u32 = 1664;
 /// From 1970 to 2000, where PostgreSQL's times begin.
 const EPOCH_MICROS: i64 = 946_684_800_000_000;
 /// The longest header of a block reference: id, flags, length, the header of an image, relation and block.
@@ -82,6 +83,7 @@ pub(super) fn wanted_bytes(header: &[u8; HEADER]) -> usize {
     match header[17] {
         TRANSACTION | TABLESPACE | STANDBY => MAX_DATA,
         XLOG => 128,
+        HEAP if header[16] & 0x70 == 0x70 => MAX_DATA,
         _ => BLOCK_REFERENCE,
     }
 }
@@ -98,7 +100,7 @@ pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<M
         (HEAP, 0x10 | 0x70) => {
             let meaning =
                 if info == 0x10 { Meaning::DeleteShared } else { Meaning::OverwriteShared };
-            return (first_tablespace(rest, major)? == GLOBAL).then_some(meaning);
+            return (first_block(rest, major)?.0.tablespace == GLOBAL).then_some(meaning);
         }
         (XLOG | TRANSACTION | TABLESPACE, _) | (STANDBY, 0x10) => {}
         _ => return new_page(rest),
@@ -118,7 +120,7 @@ pub(super) fn decode(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<M
             Meaning::TransactionEnd {
                 at_micros: rest.time()?,
                 is_commit: matches!(info & 0x70, 0x00 | 0x30),
-                prepared: (info & 0x80 != 0).then(|| prepared_xid(rest, major)).flatten(),
+                prepared: (info & 0x80 != 0).then(|| effects(rest, major)?.prepared).flatten(),
             }
         }
         (STANDBY, _) => {
@@ -145,52 +147,40 @@ fn new_page(mut rest: Bytes<'_>) -> Option<Meaning> {
     (flags & !HAS_DATA == WILL_INIT).then_some(Meaning::NewPage { relation, block })
 }
 
-/// That of the record's first block.
-fn first_tablespace(mut rest: Bytes<'_>, major: u32) -> Option<u32> {
+/// The file of the record's first block, and whether the record has a compressed image of that block.
+pub(super) fn first_block(mut rest: Bytes<'_>, major: u32) -> Option<(RelationFile, bool)> {
     const HAS_IMAGE: u8 = 0x10;
     const HAS_HOLE: u8 = 0x01;
     let [0, flags, _, _] = rest.take()? else { return None };
+    let mut is_compressed = false;
     if flags & HAS_IMAGE != 0 {
         let [.., image] = rest.take::<5>()?;
-        let is_compressed = image & crate::versions::compressed_image_flags(major) != 0;
+        is_compressed = image & crate::versions::compressed_image_flags(major) != 0;
         rest.skip(if is_compressed && image & HAS_HOLE != 0 { 2 } else { 0 })?;
     }
-    rest.u32()
+    Some((rest.file()?, is_compressed))
 }
 
-/// The id follows several optional lists.
-fn prepared_xid(mut rest: Bytes<'_>, major: u32) -> Option<u32> {
-    let flags = rest.u32()?;
-    let has = |bit: u32| flags & (1 << bit) != 0;
-    if !has(4) {
-        return None;
-    }
-    rest.skip(if has(0) { 8 } else { 0 })?;
-    // Subtransactions, files, statistics and invalidations.
-    let statistics = crate::versions::dropped_statistics_bytes(major);
-    for (bit, item_bytes) in [(1, 4), (2, 12), (8, statistics), (3, 16)] {
-        let count = if has(bit) { rest.u32()? } else { 0 };
-        rest.skip((count as usize).checked_mul(item_bytes)?)?;
-    }
-    rest.u32()
-}
-
-struct Bytes<'a>(&'a [u8]);
+pub(super) struct Bytes<'a>(pub &'a [u8]);
 
 impl<'a> Bytes<'a> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (taken, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(*taken)
     }
 
-    fn skip(&mut self, count: usize) -> Option<&mut Self> {
+    pub fn skip(&mut self, count: usize) -> Option<&mut Self> {
         self.0 = self.0.get(count..)?;
         Some(self)
     }
 
-    fn u32(&mut self) -> Option<u32> {
+    pub fn u32(&mut self) -> Option<u32> {
         self.take().map(u32::from_le_bytes)
+    }
+
+    pub fn file(&mut self) -> Option<RelationFile> {
+        Some(RelationFile { tablespace: self.u32()?, database: self.u32()?, number: self.u32()? })
     }
 
     fn u64(&mut self) -> Option<u64> {
@@ -207,7 +197,7 @@ impl<'a> Bytes<'a> {
     }
 
     /// Passes the headers of a record without blocks: an origin, a transaction, and a short or a long length.
-    fn skip_to_main_data(&mut self) -> Option<&mut Self> {
+    pub fn skip_to_main_data(&mut self) -> Option<&mut Self> {
         loop {
             match self.take()? {
                 [253] => self.skip(2)?,

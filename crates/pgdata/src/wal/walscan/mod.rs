@@ -12,6 +12,7 @@
 //! record is not valid, the result is an error, not an end.
 
 mod decode;
+mod detail;
 mod fork;
 mod page;
 mod record;
@@ -25,6 +26,7 @@ use howdah_core::{HistoryEntry, Lsn, Position, Timeline};
 
 use crate::data::control::ControlData;
 pub use decode::Meaning;
+pub use detail::{Detail, Effects, Invalidation, RelationFile};
 use page::{Reader, Stop};
 use record::Next;
 pub use records::{Halt, Patch, Record, RecordCursor};

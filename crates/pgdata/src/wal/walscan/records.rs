@@ -7,6 +7,7 @@ use std::path::Path;
 use howdah_core::{Lsn, Timeline};
 
 use super::decode::{Meaning, decode, wanted_bytes};
+use super::detail::{Detail, detail};
 use super::page::{LONG_LEN, Reader, SHORT_LEN, Stop};
 use super::record::{CRC_AT, HEADER};
 use super::{WalScan, WalScanError, segment_name};
@@ -34,6 +35,7 @@ pub struct Record {
     /// The transaction that has written it, or 0.
     pub xid: u32,
     pub meaning: Meaning,
+    pub detail: Option<Detail>,
     /// For `CreateTablespace`, the changes after which its replay uses the existing link in `pg_tblspc`, instead of the
     /// location. Without them, it would write to the files of the server that uses this location now.
     pub patches: Vec<Patch>,
@@ -151,8 +153,8 @@ impl WalScan<'_> {
                 _ => Vec::new(),
             };
             let xid = super::page::u32_at(&header, 4);
-            if visit(Record { start: Lsn(start), end: Lsn(end), xid, meaning, patches }).is_break()
-            {
+            let (start, end, detail) = (Lsn(start), Lsn(end), detail(&header, &data, major));
+            if visit(Record { start, end, xid, meaning, detail, patches }).is_break() {
                 return Ok(Halt::ByVisitor);
             }
         }
