@@ -38,6 +38,7 @@ mod random_kills;
 mod rejoin;
 mod rest;
 mod secrets;
+mod separate_proxies;
 mod single_failures;
 mod sites;
 mod specs;

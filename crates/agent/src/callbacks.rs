@@ -40,6 +40,7 @@ impl Reported {
                 status.reason.known(),
                 Some(
                     Reason::RestartsToLoadSlot
+                        | Reason::RestartsToLoadLibrary
                         | Reason::RestartsWithHigherLimits
                         | Reason::RestartsForSessions { .. }
                 )

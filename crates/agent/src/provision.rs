@@ -1,5 +1,6 @@
 //! Changes roles and databases for `howdah apply`.
 
+use howdah_core::cluster::migration::MigrationStage;
 use howdah_core::provision::Objects;
 use howdah_core::text::Diagnostic;
 use howdah_postgres::provision::provision;
@@ -12,10 +13,12 @@ pub async fn run(context: &Context, objects: &Objects, dry_run: bool) -> TaskRes
         return Err(Diagnostic(format!("roles and databases cannot be changed now: {why}")));
     }
     let config = context.node.configured();
-    // A migration creates its database itself, and the rights of the file follow afterwards.
+    // A migration creates its database itself, and gives it the levels that its groups have.
     let mut objects = objects.clone();
-    for (database, _) in context.node.state().running_migrations() {
-        objects.databases.remove(database);
+    for (database, migration) in context.node.state().running_migrations() {
+        if migration.stage == MigrationStage::Preparing {
+            objects.databases.remove(database);
+        }
     }
     let changes = provision(&context.postgres, &objects, &config.own_roles(), dry_run).await;
     changes.map_err(|why| Diagnostic(why.to_string()))

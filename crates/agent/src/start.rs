@@ -372,6 +372,7 @@ fn start_tasks(
     node.spawn_work("major upgrades", context.clone(), crate::upgrade::watch);
     node.spawn_work("passwords", context.clone(), passwords::run);
     node.spawn_work("new defaults", context.clone(), crate::upkeep::new_defaults::run);
+    node.spawn_work("adopted pg_hba", context.clone(), crate::upkeep::adopted_hba::run);
     node.spawn_work("cluster-wide settings", context.clone(), settings::run);
     if context.node.config.log.with_postgresql {
         tasks.spawn("PostgreSQL's log", postgres.log_copy.clone(), LogCopy::copy_log);

@@ -169,7 +169,8 @@ fn backup_sample(name: &str) -> Option<(&'static str, String)> {
             json(&BackupsView::from(list)),
         ),
         "howdah restore" => (
-            "With `-o json` and `--dry-run`, the command prints the plan:",
+            "With `-o json` and `--database`, the command prints `member`, `backup`, `lost_at`, `tables` (each with `name` and `rows`), `objects`, \
+             `not_valid` and `messages`. For the whole cluster, `--dry-run` prints the plan:",
             json(&PlanView::from(RestorePlan::default())),
         ),
         _ => return None,

@@ -33,6 +33,7 @@ fn every_command_has_an_example() {
 const USES: &str = "
     Status: `list`, `topology`, `doctor`, `dsn`, `psql`, `ready`, `member list`, `haproxy config`
     Routes: `proxy`
+    ClientRules: `proxy`
     RenewCertificate:
     RevokeViewer:
     Overview: `top` and `ui`
@@ -71,6 +72,8 @@ const USES: &str = "
     RemoveMember: `member remove`
     Recover: `recover`
     Restore: `restore`
+    RestoreObjects: `restore --database`
+    EnableBackups: `backup enable`
     Upgrade: `upgrade`
     Migrate: `migrate`
     Promote: `promote`

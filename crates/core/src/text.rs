@@ -45,6 +45,21 @@ pub fn shell_word(text: &str) -> String {
     shlex::Quoter::new().allow_nul(true).quote(text).unwrap_or_default().into_owned()
 }
 
+/// The path as one word of a command for a shell.
+pub fn shell_path(path: impl AsRef<std::path::Path>) -> String {
+    shell_word(&path.as_ref().to_string_lossy())
+}
+
+/// An option with its value, for a shell. A value that begins with a hyphen would otherwise be taken for another option.
+pub fn shell_option(option: &str, value: &str) -> String {
+    format!("{option}{}{}", if value.starts_with('-') { '=' } else { ' ' }, shell_word(value))
+}
+
+/// The name as an identifier of SQL. A keyword needs the quotes, too.
+pub fn sql_name(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 /// The cause of a failure, usually in the words of the program or operating system that reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]

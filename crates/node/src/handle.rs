@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use crate::clock;
 use crate::local_commands::LocalCommands;
+use crate::long_work::Delay;
 use crate::observations::Observations;
 use crate::problems::Problems;
 use crate::statuses::StatusStore;
@@ -131,6 +132,12 @@ impl NodeHandle {
         let mut result = None;
         self.show_view(&mut |view| result = read.take().map(|read| read(view)));
         result.expect("the view is shown once")
+    }
+
+    /// `members` are those whose sessions the operation ends.
+    pub fn delay_by_long_work(&self, operation: &'static str, members: &[MemberName]) -> Delay {
+        let first = self.with_view(|view| view.long_work(members)).into_iter().next();
+        self.observations.waits.delay(operation, first.map(|(_, work)| work), clock::boot())
     }
 
     fn show_view(&self, read: &mut dyn FnMut(&ClusterView<'_>)) {

@@ -1,7 +1,7 @@
 //! What a member learns over time from the status of the others: their clocks, its own absences, and the last hour of the
 //! primary's clients.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use howdah_core::cluster::history::incident::Incident;
@@ -28,6 +28,10 @@ pub struct Observations {
     /// See `MemberFacts::tried_servers`.
     pub tried_servers: Mutex<BTreeMap<MemberName, Option<howdah_core::text::Diagnostic>>>,
     pub migrations: Mutex<BTreeMap<String, howdah_core::status::MigrationProgress>>,
+    /// The roles that `apply_file` declares, while this member is in charge of it.
+    pub declared_roles: Mutex<BTreeSet<String>>,
+    pub proxies: Mutex<howdah_core::status::KnownProxies>,
+    pub(crate) waits: crate::long_work::Waits,
     pub failback: Mutex<Option<howdah_core::status::Failback>>,
     /// The zone of its node in Kubernetes. It is empty if the node has none, and `None` while this is unknown.
     pub zone: Mutex<Option<String>>,

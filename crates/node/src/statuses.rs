@@ -29,6 +29,9 @@ pub struct OwnLease {
 #[derive(Debug, Default)]
 pub struct StatusStore {
     pub separate_proxies: crate::separate_proxies::SeparateProxies,
+    pub proxy_reports: crate::proxy_reports::ProxyReports,
+    /// The lines of this member's `pg_hba`. They can be long, so they are not a part of its status.
+    pub client_rules: watch::Sender<Option<howdah_core::options::client_rules::ClientRules>>,
     own: watch::Sender<Arc<MemberStatus>>,
     is_silent: watch::Sender<bool>,
     lease: watch::Sender<OwnLease>,
@@ -127,6 +130,7 @@ impl StatusStore {
                     MemberStatus { position, replay_lsn, replay_lag_ms, ..(*old).clone() };
                 moved.facts.load = status.facts.load;
                 moved.facts.clients.clone_from(&status.facts.clients);
+                moved.facts.long_work.clone_from(&status.facts.long_work);
                 moved
             };
             old != status && (awaits_positions || moved() != *status)

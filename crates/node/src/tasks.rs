@@ -55,6 +55,9 @@ async fn observe(node: Arc<NodeHandle>) {
     let started = clock::wall();
     loop {
         tokio::time::sleep_until(clock::next_tick(INTERVAL)).await;
+        let now = clock::boot();
+        *node.observations.proxies.lock() = node.statuses.proxy_reports.known(now, clock::wall());
+        node.problems.set(Detector::LongWork, node.observations.waits.problems(now));
         node.with_view(|view| {
             node.observations.clients.lock().observe(
                 view.now,

@@ -5,6 +5,7 @@ pub mod local;
 pub mod logs;
 pub mod peer_service;
 pub mod queries;
+pub mod rule_watch;
 pub mod runner;
 pub mod scheduler;
 pub mod tokens;

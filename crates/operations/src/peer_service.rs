@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use howdah_core::{MemberName, Timeline, WallTime};
 use howdah_node::{LocalCommand, clock};
 use howdah_postgres::actions::fetch_wal::{self, Piece};
@@ -12,7 +12,7 @@ use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
 use howdah_rpc::peer::{
     self, BlockingQueriesResponse, CheckUpgradeRequest, CheckUpgradeResponse, EndSessionRequest,
-    FetchUpgradeRequest, FetchWalRequest, FilePart, ProvisionRequest, ReinitRequest,
+    FetchUpgradeRequest, FetchWalRequest, FilePart, Parcel, ProvisionRequest, ReinitRequest,
     ReinitResponse, ReloadRequest, ReloadResponse, RestartRequest, RestartResponse, TaskResponse,
     WatchRequest,
 };
@@ -20,8 +20,10 @@ use howdah_rpc::status_stream::StatusSender;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::Stream;
-use tonic::{Request, Response, Status};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
 
+use crate::commands::enable_backups::Step;
 use crate::local::Local;
 
 /// No member has a longer name.
@@ -55,6 +57,15 @@ impl PeerService {
         }
         Err(ErrorReason::OtherMember
             .status(format!("this is member {}, not {member}", self.local.node.me)))
+    }
+
+    fn unpack<T: serde::de::DeserializeOwned>(
+        &self,
+        request: Request<Parcel>,
+    ) -> Result<T, Status> {
+        let Parcel { scope, member, bytes } = request.into_inner();
+        self.check_target(&scope, &member)?;
+        serde_json::from_slice(&bytes).map_err(|why| Status::invalid_argument(why.to_string()))
     }
 
     fn check_cluster(&self, scope: &str) -> Result<(), Status> {
@@ -241,6 +252,44 @@ impl Peer for PeerService {
         fetched
             .map(|()| Response::new(TaskResponse::default()))
             .map_err(|why| Status::aborted(why.to_string()))
+    }
+
+    type RestoreObjectsStream = FileParts;
+
+    async fn restore_objects(&self, request: Request<Parcel>) -> Answer<FileParts> {
+        let order = self.unpack(request)?;
+        let postgres = self.local.postgres.as_ref();
+        let install =
+            postgres.ok_or_else(|| Status::failed_precondition("it has no data"))?.install();
+        let reports = howdah_objects::start(self.local.node.clone(), install.clone(), order);
+        let encode =
+            |report| Ok(FilePart { bytes: serde_json::json!(report).to_string().into_bytes() });
+        Ok(Response::new(Box::pin(UnboundedReceiverStream::new(reports).map(encode))))
+    }
+
+    type TunnelStream = FileParts;
+
+    async fn tunnel(&self, request: Request<Streaming<Parcel>>) -> Answer<FileParts> {
+        let mut parcels = request.into_inner();
+        let first = parcels.message().await?.unwrap_or_default();
+        self.check_target(&first.scope, &first.member)?;
+        let node = &self.local.node;
+        if node.state().held().is_none_or(|record| record.holder != node.me) {
+            return Err(Status::failed_precondition("it is not the leader"));
+        }
+        let received =
+            tokio_stream::StreamExt::map_while(parcels, |parcel| Some(parcel.ok()?.bytes));
+        let (dir, port) = (node.config.socket_dir(), node.config.postgresql.port);
+        let answers = howdah_objects::tunnel::to_postgres((&dir, port), received.boxed()).await?;
+        Ok(Response::new(Box::pin(
+            answers.map_ok(|bytes| FilePart { bytes }).map_err(Status::from),
+        )))
+    }
+
+    async fn change_store(&self, request: Request<Parcel>) -> Answer<TaskResponse> {
+        let step: Step = self.unpack(request)?;
+        let result = Box::pin(step.on_this_member(&self.local.node)).await;
+        Ok(Response::new(result.map(|()| Vec::new()).into()))
     }
 
     async fn reload(&self, request: Request<ReloadRequest>) -> Answer<ReloadResponse> {

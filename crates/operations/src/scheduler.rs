@@ -12,8 +12,8 @@ use howdah_core::cluster::rules::activity::ActivityRequest;
 use howdah_core::forecast::uncopied_slots;
 use howdah_core::report::FailbackWatch;
 use howdah_core::status::{ClusterView, Detector, Failback, FailbackStage, ProblemStore as _};
-use howdah_core::{MemberName, Problem};
-use howdah_node::{NodeHandle, Proposer, clock};
+use howdah_core::{MemberName, Problem, WallTime};
+use howdah_node::{Delay, NodeHandle, Proposer, clock};
 use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::{AuthMethod, Caller};
 use howdah_rpc::control::SwitchoverRequest;
@@ -27,12 +27,23 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Runs until the agent ends.
 pub async fn run(node: Arc<NodeHandle>) {
     let mut applied = node.log.applied();
+    // An entry that has waited for the work of clients, and the time to which this has moved it.
+    let mut postponed = None::<(WallTime, WallTime)>;
     loop {
         let waiting = applied.wait_for(|applied| !applied.state.schedule.is_empty()).await;
         let Ok(schedule) = waiting.map(|applied| applied.state.schedule.clone()) else { return };
         let due = |entry: &Scheduled| entry.due_for(&node.me, &schedule);
         let Some(entry) = schedule.iter().min_by_key(|scheduled| due(scheduled)) else { continue };
-        let left_ms = due(entry).0.saturating_sub(clock::wall().0);
+        let now = clock::wall();
+        let moved = postponed.filter(|(at, _)| *at == entry.at).map_or(entry.at, |(_, to)| to);
+        let is_current = moved <= now && now.0 - moved.0 <= MAX_DELAY_MS;
+        // The entry stays in the schedule meanwhile, where `howdah flush` finds it.
+        if is_current && must_wait(&node, &entry.group(&schedule)) {
+            postponed = Some((entry.at, now));
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            continue;
+        }
+        let left_ms = (due(entry).0 + (moved.0 - entry.at.0)).saturating_sub(now.0);
         if left_ms > 0 {
             tokio::time::sleep(Duration::from_millis(left_ms).min(CHECK_INTERVAL)).await;
             continue;
@@ -41,9 +52,14 @@ pub async fn run(node: Arc<NodeHandle>) {
         if claimed.is_empty() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         } else {
-            carry_out(&node, claimed).await;
+            carry_out(&node, claimed, moved).await;
         }
     }
+}
+
+fn must_wait(node: &NodeHandle, group: &[&Scheduled]) -> bool {
+    let members = Vec::from_iter(group.iter().map(|entry| entry.member.clone()));
+    node.delay_by_long_work("the scheduled operation", &members) == Delay::Wait
 }
 
 /// Removes the entries from the schedule, and returns them. It begins with the last, because the next member would
@@ -79,11 +95,31 @@ pub async fn run_drills((node, postgres): (Arc<NodeHandle>, Arc<LocalPostgres>))
         let leads = state.held().is_some_and(|record| record.holder == node.me);
         // The previous leader may have begun this drill, if its clock is ahead.
         let has_begun = state.requested.drill_at >= Some(due);
-        if leads && !has_begun && clock::wall().0.saturating_sub(due.0) <= MAX_DELAY_MS {
+        if leads
+            && !has_begun
+            && clock::wall().0.saturating_sub(due.0) <= MAX_DELAY_MS
+            && is_quiet(&node).await
+        {
             let drill = RunDrill { kind, allow_data_loss: false, postgres: postgres.clone() };
             runner::ending(runner::start(&node, &scheduled_caller(&node), drill)).await;
         }
         checked = due.max(clock::wall());
+    }
+}
+
+/// Waits for the long work of clients. A drill is not worth ending it.
+async fn is_quiet(node: &NodeHandle) -> bool {
+    loop {
+        match node.delay_by_long_work("the drill", std::slice::from_ref(&node.me)) {
+            Delay::None => {
+                return node.state().held().is_some_and(|record| record.holder == node.me);
+            }
+            Delay::Wait => tokio::time::sleep(CHECK_INTERVAL).await,
+            Delay::Over(work) => {
+                tracing::warn!("the drill is left out, because it would end {work}");
+                return false;
+            }
+        }
     }
 }
 
@@ -112,11 +148,9 @@ fn scheduled_caller(node: &NodeHandle) -> Caller {
     Caller::member(&node.me, AuthMethod::Schedule)
 }
 
-async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>) {
+async fn carry_out(node: &Arc<NodeHandle>, entries: Vec<Scheduled>, due: WallTime) {
     node.problems.set(Detector::Schedule, None);
-    let is_late = entries
-        .iter()
-        .any(|scheduled| clock::wall().0.saturating_sub(scheduled.at.0) > MAX_DELAY_MS);
+    let is_late = clock::wall().0.saturating_sub(due.0) > MAX_DELAY_MS;
     let obstacle = is_late
         .then_some(OperationError::TimeHasPassed)
         .or(node.state().admit(ActivityRequest::Unattended).err());

@@ -33,6 +33,11 @@ impl Tokens for TokenStore {
     fn is_revoked(&self, caller: &Caller) -> bool {
         caller.certified_viewer().is_some_and(|name| self.0.state().revoked_viewers.contains(name))
     }
+
+    fn note_revoked_proxy(&self, caller: &Caller) {
+        let (name, host) = crate::queries::routes::proxy_of(caller);
+        self.0.statuses.proxy_reports.record_revoked(&name, &host, clock::boot());
+    }
 }
 
 pub(crate) fn has_expired(token: &Token, now: WallTime) -> bool {

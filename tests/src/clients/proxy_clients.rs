@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use tokio::task::JoinHandle;
+use tokio_postgres::config::SslMode;
 use tokio_postgres::{Client, Config, NoTls};
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::cluster::{Cluster, PASSWORD};
 
@@ -63,6 +65,12 @@ fn config(host: &str, port: u16) -> Config {
 
 /// Connects, and starts the task that processes the connection until it ends.
 pub async fn session(config: &Config) -> Result<Client, tokio_postgres::Error> {
+    if config.get_ssl_mode() == SslMode::Require {
+        let tls = howdah_pki::unverified::client_config().expect("ring has the usual versions");
+        let (client, connection) = config.connect(MakeRustlsConnect::new(tls)).await?;
+        tokio::spawn(connection);
+        return Ok(client);
+    }
     let (client, connection) = config.connect(NoTls).await?;
     tokio::spawn(connection);
     Ok(client)

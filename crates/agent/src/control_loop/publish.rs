@@ -160,6 +160,8 @@ impl ControlLoop {
                     .has_recorded(&context.node.me, &postgres.checks.findings.borrow()),
             failback: context.node.observations.failback.lock().clone(),
             migrations: context.node.observations.migrations.lock().clone(),
+            long_work: postgres.checks.long_work.borrow().clone(),
+            proxies: context.node.observations.proxies.lock().clone(),
             tried_servers: context.node.observations.tried_servers.lock().clone(),
         }
     }

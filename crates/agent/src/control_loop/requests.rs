@@ -49,6 +49,11 @@ async fn carry_out(context: &Context, request: HostRequest) -> Result<Answer, Re
             room::before_start(context).await
         }
         HostRequest::AdmitClients => room::before_clients(context).await,
+        HostRequest::Propose { ref command, .. }
+            if matches!(**command, Command::FinishBootstrap(_)) =>
+        {
+            context.postgres.configuration.adopt_files_of_other_cluster()?;
+        }
         _ => {}
     }
     let result = run(context, request.clone()).await;

@@ -13,6 +13,7 @@ use howdah_config::cluster::Change;
 use howdah_config::desired::Desired;
 use howdah_core::provision::Objects;
 use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use howdah_core::text::plain;
 use howdah_core::{OperationError, millis};
 use howdah_rpc::control::{
@@ -21,7 +22,7 @@ use howdah_rpc::control::{
 };
 use serde::Serialize;
 
-use super::act::{Confirm, confirm, say, say_lines};
+use super::act::{Confirm, say, say_lines};
 use super::config::{overridden, overrides};
 use super::edit_config;
 use crate::args::{Format, Global, duration};
@@ -113,6 +114,15 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
     let mut view = apply.difference(&status).await?;
     view.overridden = apply.overridden(&status).await;
     view.warnings.extend(view.overridden.iter().map(|(key, member)| overridden(key, member)));
+    let is_concerned =
+        |member: &MemberReport| view.restart || view.removed_members.contains(&member.name.0);
+    let concerned = Vec::from_iter(
+        status.members.iter().filter(|member| is_concerned(member)).map(|member| &member.name),
+    );
+    if args.dry_run {
+        view.warnings
+            .extend(super::long_work::of(&status, |member| concerned.contains(&&member.name)));
+    }
     if global.output == Format::Table {
         output::print(&for_people(&view))?;
     }
@@ -122,7 +132,9 @@ pub(super) async fn to(desired: Desired, global: &Global, args: &ApplyArgs) -> R
         apply.check(&view).await?;
     }
     if view.changed && !args.dry_run {
-        confirm("Apply these changes?", &Confirm::Yes, args.yes)?;
+        let asked = ("Apply these changes?", &Confirm::Yes, args.yes);
+        super::long_work::confirm(global, asked, |member| concerned.contains(&&member.name))
+            .await?;
         if !apply.carry_out(&view, &status).await? {
             let code = apply.carry_out_here(&view).await?;
             if code != DONE {

@@ -19,12 +19,14 @@ use howdah_rpc::control::{
 };
 use serde::Serialize;
 
+use super::proxy::members::{Unreached, try_members};
 use crate::args::{CheckArgs, ConfigCommand, Global};
 use crate::client::{self, Client, Endpoints, Reached};
 use crate::failure::{DONE, Failure, USAGE};
 use crate::output;
 use crate::output::settings::VersionView;
 use crate::own_files::config_file;
+use crate::proxy_machine::{EXPIRED, has_expired};
 
 pub(super) async fn run(global: &Global, command: ConfigCommand) -> Result<u8, Failure> {
     match command {
@@ -201,7 +203,7 @@ async fn findings(
 ) -> Result<Vec<Finding>, ConfigError> {
     let sources = Sources { ask_postgres: !args.only_static, ..Sources::for_listening(file)? };
     if SeparateProxyConfig::is_meant_by(&sources) {
-        return of_proxy(sources, file, args);
+        return of_proxy(sources, file, args).await;
     }
     let (config, mut findings) = match Config::from_sources(&sources) {
         Ok(read) => read,
@@ -232,26 +234,47 @@ async fn findings(
 }
 
 /// The same for the file of a separate proxy.
-fn of_proxy(sources: Sources, file: &Path, args: &CheckArgs) -> Result<Vec<Finding>, ConfigError> {
+async fn of_proxy(
+    sources: Sources,
+    file: &Path,
+    args: &CheckArgs,
+) -> Result<Vec<Finding>, ConfigError> {
     let (config, mut findings) = match SeparateProxyConfig::from_sources(sources) {
         Err(ConfigError::Invalid { findings, warnings, .. }) => {
             return Ok([findings, warnings].concat());
         }
         read => read?,
     };
-    if let Some(paths) = config.tls.filter(|_| !args.only_static)
-        && let Err(why) = TlsStore::load(paths, Some(&config.scope))
-    {
-        findings.push(Finding {
-            file: file.to_owned(),
-            place: Place::Whole,
-            key: "tls".to_owned(),
-            what: why.to_string(),
-            remedy: "copy the files that `howdah pki issue viewer NAME` creates".to_owned(),
-            fails_check: true,
-            kind: FindingKind::Ordinary,
-        });
+    if args.only_static {
+        return Ok(findings);
     }
+    let finding = |key: &str, what: String, remedy: &str, fails_check| Finding {
+        file: file.to_owned(),
+        place: Place::Whole,
+        key: key.to_owned(),
+        what,
+        remedy: remedy.to_owned(),
+        fails_check,
+        kind: FindingKind::Ordinary,
+    };
+    let unusable =
+        config.tls.clone().and_then(|paths| TlsStore::load(paths, Some(&config.scope)).err());
+    findings.extend(match unusable {
+        Some(why) => {
+            let why = if has_expired(&config) { EXPIRED.to_owned() } else { why.to_string() };
+            Some(finding("tls", why, "run `howdah proxy --install NAME=HOST`", true))
+        }
+        None => match try_members(&config).await {
+            Ok(()) => None,
+            Err(Unreached::Rejected(why)) => {
+                Some(finding("tls", why, "run `howdah proxy --install NAME=HOST` with another name", true))
+            }
+            Err(Unreached::NoAnswer(why)) => {
+                let remedy = "start the members, let this machine through their firewall, or correct the addresses";
+                Some(finding("raft.members", format!("no member answers ({why})"), remedy, false))
+            }
+        },
+    });
     Ok(findings)
 }
 

@@ -2,7 +2,7 @@
 
 use howdah_rpc::control::{DrillRequest, HistoryRequest};
 
-use super::act::{Confirm, confirm, follow, show_cluster};
+use super::act::{Confirm, follow, show_cluster};
 use crate::args::{Format, Global};
 use crate::client;
 use crate::failure::Failure;
@@ -45,7 +45,9 @@ pub(super) async fn run(global: &Global, args: &DrillArgs) -> Result<u8, Failure
         let question = format!(
             "This is a real {kind} of cluster {scope}: the sessions of all clients end{loss}. Continue?"
         );
-        confirm(&question, &if may_lose { Confirm::Type(scope) } else { Confirm::Yes }, args.yes)?;
+        let how = if may_lose { Confirm::Type(scope) } else { Confirm::Yes };
+        super::long_work::confirm(global, (&question, &how, args.yes), |member| member.leads())
+            .await?;
     }
     let before = reached.client.history(HistoryRequest {}).await?.into_inner().drills.pop();
     let request = DrillRequest { kind: kind.to_owned(), dry_run, allow_data_loss };

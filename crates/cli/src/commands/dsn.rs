@@ -3,12 +3,12 @@
 use std::io::{IsTerminal as _, Write as _};
 use std::net::IpAddr;
 use std::os::fd::AsFd as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use howdah_config::{Config, default_path};
 use howdah_core::report::ClusterReport;
 use howdah_core::status::MemberReport;
-use howdah_pki::Paths;
+use howdah_pki::{Paths, for_errors};
 use serde::Serialize;
 
 use super::act::members_exist;
@@ -42,7 +42,7 @@ pub(super) async fn run(global: &Global, args: &DsnArgs) -> Result<u8, Failure> 
     let lacks_ca = target.verification.is_none()
         && !args.target.no_verify
         && !names_pgbouncer(&args.target)
-        && ca_file(global).is_none();
+        && ca_file(global, target.route).is_none();
     let warning = warning.or_else(|| {
         let text = "this string does not verify the server; give the client a member's ca.crt, and name it with --sslrootcert";
         (lacks_ca && status.members.iter().all(|member| member.facts.uses_member_certificate)).then(|| text.to_owned())
@@ -125,7 +125,7 @@ pub(super) fn target(
         role,
         dbname: args.dbname.clone(),
         username: args.username.clone(),
-        verification: verification(global, status, args),
+        verification: verification(global, status, args, route),
         limits: Limits::of(status.ttl_ms, status.synchrony.is_some()),
         limits_sending: false,
     })
@@ -136,6 +136,7 @@ fn verification(
     global: &Global,
     status: &ClusterReport,
     args: &TargetArgs,
+    route: Route,
 ) -> Option<Verification> {
     // Nothing is known of a member that has never reported a running server.
     let known: Vec<&MemberReport> =
@@ -144,7 +145,7 @@ fn verification(
         !known.is_empty() && known.iter().all(|member| member.facts.uses_member_certificate);
     let of_cluster = || {
         Some(
-            std::path::absolute(ca_file(global).filter(|_| has_own_ca)?)
+            std::path::absolute(ca_file(global, route).filter(|_| has_own_ca)?)
                 .ok()?
                 .display()
                 .to_string(),
@@ -165,11 +166,15 @@ fn verification(
     })
 }
 
-fn ca_file(global: &Global) -> Option<PathBuf> {
+fn ca_file(global: &Global, route: Route) -> Option<PathBuf> {
+    let of_proxy = crate::proxy_machine::on_this_machine(global).and_then(|config| config.tls);
+    let for_clients =
+        of_proxy.as_ref().and_then(|paths| paths.cert.parent()).map(for_errors::file_for_clients);
+    if route == Route::LocalProxy && for_clients.as_deref().is_some_and(Path::exists) {
+        return for_clients;
+    }
     let given = global.keys.as_deref().map(|dir| Paths::in_dir(dir).ca).or(global.ca.clone());
-    given
-        .or_else(|| Some(local_config(global)?.tls?.ca))
-        .or_else(|| Some(crate::proxy_machine::on_this_machine(global)?.tls?.ca))
+    given.or_else(|| Some(local_config(global)?.tls?.ca)).or(of_proxy.map(|paths| paths.ca))
 }
 
 /// The configuration of the member on this machine, if this user can read it.

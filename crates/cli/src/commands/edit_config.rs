@@ -52,9 +52,12 @@ pub(super) async fn run(global: &Global, args: &EditConfigArgs) -> Result<u8, Fa
 
 /// A parameter's value is text, as in `postgresql.conf`. Other keys can have a list or a section in YAML.
 fn value(key: &str, text: &str) -> Result<Value, Failure> {
-    match text.trim_end() {
+    match text.trim() {
+        _ if text == "null" => Ok(Value::Null),
+        _ if let Some((_, name)) = key.split_once("postgresql.parameters.") => {
+            Ok(json!(conf_syntax::value_of(name, text)))
+        }
         "null" => Ok(Value::Null),
-        _ if key.contains("postgresql.parameters.") => Ok(json!(conf_syntax::value(text))),
         text if text.starts_with(['[', '{']) => {
             from_yaml(Path::new(key), text).map_err(|why| Failure::Usage(why.to_string()))
         }
@@ -84,7 +87,7 @@ pub(super) fn read(file: &Path) -> Result<Value, Failure> {
     keys_in(file, &read_text(file)?)
 }
 
-fn read_text(file: &Path) -> Result<String, Failure> {
+pub(super) fn read_text(file: &Path) -> Result<String, Failure> {
     let usage = |why: &dyn std::fmt::Display| mistake_in(file, why);
     let source: Box<dyn Read> = match file.to_str() {
         Some("-") => Box::new(std::io::stdin()),

@@ -2,7 +2,7 @@
 
 use howdah_rpc::control::{FenceRequest, UnfenceRequest};
 
-use super::act::{Confirm, confirm, follow, members_exist, show_cluster};
+use super::act::{Confirm, follow, members_exist, show_cluster};
 use crate::args::Global;
 use crate::client;
 use crate::failure::Failure;
@@ -38,7 +38,10 @@ pub(super) async fn run(global: &Global, args: &FenceArgs, fence: bool) -> Resul
             "{warning}Are you sure you want to stop PostgreSQL on {member} and keep it stopped?"
         )
     };
-    confirm(&question, &Confirm::Yes, args.yes)?;
+    super::long_work::confirm(global, (&question, &Confirm::Yes, args.yes), |other| {
+        other.name.0 == member
+    })
+    .await?;
     let stream = reached.client.fence(FenceRequest { member }).await?.into_inner();
     follow(global.output, false, stream).await
 }

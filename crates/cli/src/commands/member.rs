@@ -13,7 +13,7 @@ use howdah_rpc::control::{BackupSectionRequest, BackupsRequest, MemberRequest, P
 use serde::Serialize;
 use tonic::Streaming;
 
-use super::act::{Confirm, confirm, follow, say, say_lines, show_cluster, unknown_member};
+use super::act::{Confirm, follow, say, say_lines, show_cluster, unknown_member};
 use super::init::MemberArg;
 use super::init::remote::{self, Purpose};
 use crate::args::Global;
@@ -170,7 +170,7 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     }
     let member = MemberArg::parse(&status.scope, &args.member, args.witness)?;
     if let Some(known) = status.any_member(&member.name) {
-        if args.files.install && runs_on(known, &member) {
+        if args.files.install && runs_on(global, known, &member).await? {
             return until_ready(
                 global,
                 &known.control_address,
@@ -194,9 +194,23 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     carry_out(global, &args.files, new).await
 }
 
-/// Whether an earlier command has installed this machine.
-fn runs_on(known: &MemberReport, wanted: &MemberArg) -> bool {
-    known.state != MemberState::Unreachable && files::host_of(&known.control_address) == wanted.host
+/// Whether an earlier command has installed this machine. The member must answer itself, because the others notice only after
+/// some seconds that it has been stopped.
+async fn runs_on(
+    global: &Global,
+    known: &MemberReport,
+    wanted: &MemberArg,
+) -> Result<bool, Failure> {
+    let address = &known.control_address;
+    if known.state == MemberState::Unreachable || files::host_of(address) != wanted.host {
+        return Ok(false);
+    }
+    let reached = client::reach(&member_at(global, address)?).await;
+    Ok(reached.is_ok_and(|reached| reached.status.answered_by == known.name))
+}
+
+fn member_at(global: &Global, address: &str) -> Result<Endpoints, Failure> {
+    Ok(Endpoints { addresses: vec![address.to_owned()], ..client::endpoints(global)? })
 }
 
 async fn carry_out(global: &Global, args: &FileArgs, new: NewMember) -> Result<FilesView, Failure> {
@@ -219,11 +233,7 @@ async fn until_ready(
     address: &str,
     view: FilesView,
 ) -> Result<FilesView, Failure> {
-    remote::wait_until_ready(&Endpoints {
-        addresses: vec![address.to_owned()],
-        ..client::endpoints(global)?
-    })
-    .await?;
+    remote::wait_until_ready(&member_at(global, address)?).await?;
     Ok(FilesView { installed: true, ..view })
 }
 
@@ -297,7 +307,7 @@ async fn replace(
     let same_host = || format!("{name}={}", files::host_of(&old.control_address));
     let text = if args.member.contains('=') { args.member.clone() } else { same_host() };
     let member = MemberArg::parse(&status.scope, &text, old.is_witness())?;
-    if args.files.install && runs_on(old, &member) {
+    if args.files.install && runs_on(global, old, &member).await? {
         return until_ready(
             global,
             &old.control_address,
@@ -306,8 +316,8 @@ async fn replace(
         .await;
     } else if old.state != MemberState::Unreachable {
         return Err(Failure::Refused(format!(
-            "{name} is still running; stop Howdah there first, or use `howdah member add` with another name and then \
-             `howdah member remove {name}`"
+            "{name} is still running; stop Howdah there, and repeat the command after some seconds, or use `howdah member add` with \
+             another name and then `howdah member remove {name}`"
         )));
     }
     let outlook = site::outlook(status, (&member.name, member.is_witness), &args.files);
@@ -354,12 +364,15 @@ async fn remove(
         global.output,
         &format!("Without {}: {}", args.members.join(", "), status.outlook(None, &args.members)),
     )?;
-    if !args.dry_run {
+    let is_removed = |member: &MemberReport| args.members.contains(&member.name.0);
+    if args.dry_run {
+        super::long_work::name(status, is_removed);
+    } else {
         let question = format!(
             "PostgreSQL stops on a removed member, and its data stays on its disk. Are you sure you want to remove {}?",
             args.members.join(", ")
         );
-        confirm(&question, &Confirm::Yes, args.yes)?;
+        super::long_work::confirm(global, (&question, &Confirm::Yes, args.yes), is_removed).await?;
     }
     let code = remove_all(global, endpoints, status, &args.members, args.dry_run).await?;
     if code == DONE && !args.dry_run {

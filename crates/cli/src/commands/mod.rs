@@ -13,6 +13,7 @@ pub(crate) mod doctor;
 mod drill;
 pub(crate) mod dsn;
 pub(crate) mod edit_config;
+mod enable_backups;
 mod events;
 mod explain;
 mod external_proxies;
@@ -24,6 +25,7 @@ mod history;
 mod import;
 pub(crate) mod init;
 mod list;
+mod long_work;
 pub(crate) mod member;
 mod migrate;
 mod pause;
@@ -39,6 +41,7 @@ pub(crate) mod reload;
 mod report;
 mod restart;
 mod restore;
+mod restore_objects;
 mod restore_to_dir;
 mod run;
 mod schedule;
@@ -219,9 +222,9 @@ pub enum Command {
     /// Take, list, verify and test backups
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Restore the whole cluster from its backups, or start a private server with an earlier state
+    /// Restore a table, a database or the whole cluster from the backups
     #[command(
-        after_long_help = "Examples:\n  howdah restore --at '2030-05-01 14:30:00+02' --dry-run\n  howdah restore --to-name before_upgrade\n  howdah restore --undo\n  howdah restore --at '2030-05-01 14:30:00+02' --to-dir /var/tmp/before"
+        after_long_help = "Examples:\n  howdah restore --database shop --table orders\n  howdah restore --at '2030-05-01 14:30:00+02' --dry-run\n  howdah restore --to-name before_upgrade\n  howdah restore --undo\n  howdah restore --at '2030-05-01 14:30:00+02' --to-dir /var/tmp/before"
     )]
     Restore(RestoreArgs),
     /// Show the cluster-wide configuration
@@ -328,9 +331,13 @@ pub fn dispatch(cli: Cli) -> ExitCode {
         Command::Recover(args) => block_on(recover::run(&global, &args)),
         Command::Adopt(args) => block_on(adopt::run(&global, &args)),
         Command::Apply(args) => block_on(apply::run(&global, &args)),
-        Command::Backup(command) => block_on(backup::run(&global, command)),
+        Command::Backup(BackupCommand::Enable(args)) => {
+            block_on(enable_backups::run(&global, &args))
+        }
+        Command::Backup(BackupCommand::Use(command)) => block_on(backup::run(&global, command)),
         Command::Restore(args) => match &args.to_dir {
             Some(dir) => restore_to_dir::run(&global, &args, dir),
+            None if args.database.is_some() => block_on(restore_objects::run(&global, &args)),
             None => block_on(restore::run(&global, &args)),
         },
         Command::ShowConfig => block_on(show_config::run(&global)),

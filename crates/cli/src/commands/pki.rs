@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use howdah_config::Config;
+use howdah_core::text::shell_path;
 use howdah_pki::certificate_info::{CertificateInfo, in_file, wall_clock};
 use howdah_pki::files::{self, CA_CERT, CA_KEY, CERT, KEY};
 use howdah_pki::{CertificateAuthority, CertificateRequest, Identity, Paths, Role, derived};
@@ -78,8 +79,8 @@ pub(super) fn issue(global: &Global, args: &PkiIssueArgs) -> Result<u8, Failure>
             "{} already exists; to renew it for the same hosts, run `howdah pki renew {} --dir {}`; \
              to change its hosts, delete {} first",
             out.join(CERT).display(),
-            out.display(),
-            args.dir.display(),
+            shell_path(&out),
+            shell_path(&args.dir),
             out.display()
         );
         return Err(Failure::Refused(text));

@@ -31,6 +31,10 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
             "-c names Howdah's configuration; options for psql follow after `--`: howdah psql -- -c 'SELECT 1'",
         );
     }
+    if args.args.iter().any(|arg| is_option(arg, 'd', "--d")) {
+        let text = "psql's option -d would replace the address of the server; write it before `--`: howdah psql -d NAME";
+        return Err(Failure::Usage(text.to_owned()));
+    }
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let mut target = target(global, &status, &args.target)?;
     let mut psql = Command::new("psql");
@@ -72,11 +76,15 @@ fn has_own_login(args: &PsqlArgs, superuser: &str) -> bool {
         || std::env::home_dir().is_some_and(|home| home.join(".pgpass").exists())
 }
 
-/// Whether this argument of psql is `--username` or `-U`, which can follow short options without values.
 fn names_role(arg: &str) -> bool {
+    is_option(arg, 'U', "--u")
+}
+
+/// A short option of psql can follow others without values, and a long one can be abbreviated.
+fn is_option(arg: &str, letter: char, long: &str) -> bool {
     let short = arg.strip_prefix('-').unwrap_or_default();
-    arg.starts_with("--u")
-        || short.trim_start_matches(|c| "aAbeEHlnqsStwWxXz01".contains(c)).starts_with('U')
+    arg.starts_with(long)
+        || short.trim_start_matches(|c| "aAbeEHlnqsStwWxXz01".contains(c)).starts_with(letter)
 }
 
 /// Adopted data has another password, and users can change it. psql must then ask for it.
@@ -123,7 +131,14 @@ fn use_socket(psql: &mut Command, target: &mut Target, config: &Config, owner: &
 
 #[cfg(test)]
 mod tests {
-    use super::names_role;
+    use super::{is_option, names_role};
+
+    #[test]
+    fn only_the_option_names_a_database() {
+        let names_database = |arg| is_option(arg, 'd', "--d");
+        assert!(["-d", "-Atdapp", "--dbname=app"].into_iter().all(names_database));
+        assert!(!["-cdrop table t", "drop table t", r"\d"].into_iter().any(names_database));
+    }
 
     #[test]
     fn only_the_option_names_a_role() {

@@ -2,7 +2,7 @@
 
 use howdah_rpc::control::ReinitRequest;
 
-use super::act::{Confirm, confirm, follow, members_exist, show_cluster};
+use super::act::{Confirm, follow, members_exist, show_cluster};
 use crate::args::Global;
 use crate::client;
 use crate::failure::Failure;
@@ -30,7 +30,10 @@ pub(super) async fn run(global: &Global, args: &ReinitArgs) -> Result<u8, Failur
         "Are you sure you want to replace the data of {} with a new copy of the leader's data?",
         args.member
     );
-    confirm(&question, &Confirm::Yes, args.yes)?;
+    super::long_work::confirm(global, (&question, &Confirm::Yes, args.yes), |member| {
+        member.name.0 == args.member
+    })
+    .await?;
     let request = ReinitRequest { member: args.member.clone() };
     let stream = reached.client.reinit(request).await?.into_inner();
     follow(global.output, false, stream).await

@@ -2,12 +2,13 @@
 
 use howdah_core::forecast::Precondition;
 use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use howdah_rpc::control::schedule_request::Operation;
 use howdah_rpc::control::{Progress, SwitchoverRequest};
 use howdah_rpc::convert::named;
 
-use super::act::{Confirm, confirm, follow, say_lines, show_cluster};
-use super::schedule;
+use super::act::{Confirm, follow, say_lines, show_cluster};
+use super::{long_work, schedule};
 use crate::args::{Format, Global, When};
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
@@ -62,7 +63,10 @@ pub(super) async fn run(global: &Global, args: &SwitchoverArgs) -> Result<u8, Fa
             "Are you sure you want to switch over cluster {}? The leader {leader} becomes a standby.",
             reached.status.scope
         );
-        confirm(&question, &Confirm::Yes, args.yes)?;
+        let is_now = !matches!(args.scheduled, Some(When(Some(_))));
+        let is_concerned =
+            |member: &MemberReport| is_now && (member.leads() || member.name.0 == args.candidate);
+        long_work::confirm(global, (&question, &Confirm::Yes, args.yes), is_concerned).await?;
     }
     let request = SwitchoverRequest {
         leader: args.leader.clone(),

@@ -6,7 +6,7 @@ use howdah_core::millis;
 use howdah_rpc::control::UpgradeRequest;
 use howdah_rpc::control::upgrade_request::Action;
 
-use super::act::{Confirm, Printer, confirm, follow, say};
+use super::act::{Confirm, Printer, follow, say};
 use crate::args::{Format, Global};
 use crate::failure::{DONE, Failure};
 use crate::{client, output};
@@ -78,17 +78,15 @@ pub(super) async fn run(global: &Global, args: &UpgradeArgs) -> Result<u8, Failu
     // Without checks, there is nothing to begin: the cluster has that version, or is changing to it.
     let mut printer = Printer::new(format, !first.checks.is_empty());
     if args.dry_run || first.checks.is_empty() || !first.done {
+        super::long_work::name(&status, |_| args.dry_run && !args.finish);
         printer.add(&first)?;
         return printer.follow(steps).await;
     }
     if format == Format::Table {
         output::print(&output::progress::checks(&first.checks))?;
     }
-    confirm(
-        question,
-        &if args.finish { Confirm::Yes } else { Confirm::Type(&status.scope) },
-        args.yes,
-    )?;
+    let how = if args.finish { Confirm::Yes } else { Confirm::Type(&status.scope) };
+    super::long_work::confirm(global, (question, &how, args.yes), |_| !args.finish).await?;
     let request = UpgradeRequest { dry_run: false, skip_rehearsal: true, ..request };
     let code =
         follow(format, false, client.upgrade(request).await.map_err(refusal)?.into_inner()).await?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use howdah_core::Epoch;
 use howdah_core::report::overview::Overview;
+use howdah_core::text::shell_word;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::crossterm::{cursor, execute, terminal};
 use tokio::signal::unix::{SignalKind, signal};
@@ -170,7 +171,11 @@ async fn run_command(global: &Global, command: &keys::Command) -> std::io::Resul
         keys::Caution::None => true,
         keys::Caution::DryRun => run(&["--dry-run"]).await?,
         keys::Caution::Question => {
-            confirm(&format!("Run `howdah {}`?", command.args.join(" "))).await?
+            confirm(&format!(
+                "Run `howdah {}`?",
+                Vec::from_iter(command.args.iter().map(|word| shell_word(word))).join(" ")
+            ))
+            .await?
         }
     };
     if is_wanted {

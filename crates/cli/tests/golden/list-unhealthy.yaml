@@ -102,4 +102,5 @@ members:
   troubles: []
 witnesses: []
 candidates: null
+proxies: []
 summary: null

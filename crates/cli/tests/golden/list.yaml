@@ -100,4 +100,5 @@ members:
   troubles: []
 witnesses: []
 candidates: null
+proxies: []
 summary: null

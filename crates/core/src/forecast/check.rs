@@ -4,7 +4,7 @@ use crate::cluster::rules::activity::Activity;
 use crate::cluster::rules::election::eligibility::Requirement;
 use crate::cluster::{Ineligible, OperationError, Rejection, Unfit};
 use crate::ids::MemberName;
-use crate::status::{LeftBehind, SettingDifferences};
+use crate::status::{LeftBehind, LongWork, SettingDifferences};
 
 /// One precondition of an operation, as `--dry-run` lists it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +50,8 @@ pub enum Precondition {
     Pause,
     /// Not a condition: names a copy, a rewind or a backup that a change of leader ends.
     RunningWork,
+    /// Not a condition: names a long transaction of a client that ends with its session.
+    LongWork,
     /// Not a condition: states what a failover may lose.
     PossibleLoss,
     /// Not a condition: names the logical slots that stay on the old leader.
@@ -97,6 +99,7 @@ pub enum CheckDetail {
     Backup {
         runner: MemberName,
     },
+    LongWork(MemberName, LongWork),
     Conflict(Rejection),
     Cancelled(Activity),
     Loss(PossibleLoss),

@@ -331,7 +331,17 @@ impl ClusterView<'_> {
             .map(as_check)
             .chain(candidates.iter().filter_map(|name| self.other_settings(name)))
             .chain(self.discarded_work())
+            .chain(self.ended_work(&candidates))
             .collect()
+    }
+
+    /// The sessions of the leader end, and those that a proxy has with its successor.
+    fn ended_work(&self, candidates: &[&MemberName]) -> Vec<Check> {
+        let work = self.long_work(self.leader().into_iter().chain(candidates.iter().copied()));
+        let named = |(member, work)| {
+            check(Precondition::LongWork, CheckDetail::LongWork(member, work), None)
+        };
+        work.into_iter().map(named).collect()
     }
 
     /// The long work that a change of leader would end.

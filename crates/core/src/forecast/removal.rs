@@ -154,11 +154,16 @@ impl ClusterView<'_> {
             return None;
         }
         let staying = after.members.keys().filter(|name| !after.is_leaving(name));
+        // The default follows the members, so it waits for no more standbys than stay.
+        let possible = match after.settings.is_always_strict() {
+            true => usize::MAX,
+            false => staying.clone().count().saturating_sub(1),
+        };
         let others =
             staying.filter(|name| changes.added.contains(*name) || self.may_acknowledge(name));
         // One of them is the leader.
         let standbys = others.count().saturating_sub(1);
-        let needed = after.settings.sync_policy().count;
+        let needed = after.settings.sync_policy().count.min(possible);
         let refusal = (standbys < needed).then_some(MembershipRefusal::TooFewStandbys { needed });
         let found = CheckDetail::State(format!("{standbys}, and commits wait for {needed}"));
         Some(unless(Precondition::StandbysRemain, found, refusal))

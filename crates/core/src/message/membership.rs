@@ -6,6 +6,7 @@ use crate::cluster::membership::{JoinRefusal, MembershipRefusal};
 use crate::cluster::plans::recovery::Loss;
 use crate::forecast::{Prospect, Takeover};
 use crate::status::problem::Side;
+use crate::text::shell_option;
 
 impl Display for JoinRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -185,14 +186,14 @@ impl Prospect {
                 "no member can take over. Add a server with `howdah member add NAME=HOST{}`.",
                 self.sites
                     .as_ref()
-                    .map(|sites| format!(" --site {}", sites.active))
+                    .map(|sites| shell_option(" --site", &sites.active))
                     .unwrap_or_default()
             ),
             Takeover::NoMajority { site } => write!(
                 f,
                 "the standby takes over only after `howdah recover`. Add a third member, at least \
                  a witness: `howdah member add NAME=HOST --witness{}`.",
-                site.as_ref().map(|site| format!(" --site {site}")).unwrap_or_default()
+                site.as_ref().map(|site| shell_option(" --site", site)).unwrap_or_default()
             ),
             Takeover::By { standbys, is_synchronous } => {
                 let who = self.leader.as_ref().map(|_| joined(standbys, "or"));

@@ -113,6 +113,7 @@ impl Display for Reason {
             | Self::AwaitsStandbyStream(_)
             | Self::RestoresFromArchive
             | Self::RestartsToLoadSlot
+            | Self::RestartsToLoadLibrary
             | Self::AwaitsStream(_) => standby(self, f),
             Self::SetsSynchronousStandbys(_)
             | Self::InvalidatesSyncProposals
@@ -315,6 +316,9 @@ fn standby(reason: &Reason, f: &mut Formatter<'_>) -> Result {
         Reason::RestoresFromArchive => f.write_str("restoring WAL from the archive (nostream)"),
         Reason::RestartsToLoadSlot => {
             f.write_str("restarting PostgreSQL to load the copy of a logical slot")
+        }
+        Reason::RestartsToLoadLibrary => {
+            f.write_str("restarting PostgreSQL to load Howdah's library")
         }
         Reason::AwaitsStream(leader) => write!(f, "waiting for WAL from the leader {leader}"),
         _ => Ok(()),

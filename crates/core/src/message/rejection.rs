@@ -5,6 +5,7 @@ use crate::cluster::access_control::TOKENS_MAX;
 use crate::cluster::outcome::{BootstrapConflict, Candidates, Counter, InvalidQuorum};
 use crate::cluster::standby_cluster::StandbyRefusal;
 use crate::cluster::{Ineligible, LeaseState, Rejection};
+use crate::text::shell_option;
 
 const ACCEPT_LOSS: &str = "accept the loss with `howdah failover --allow-data-loss`";
 
@@ -242,7 +243,8 @@ pub(super) fn in_election(why: &Ineligible) -> String {
     match why {
         Ineligible::OtherSite(site) => {
             format!(
-                "it is at site {site}; to move the cluster there, use `howdah failover --site {site}`"
+                "it is at site {site}; to move the cluster there, use `howdah failover {}`",
+                shell_option("--site", site)
             )
         }
         why => why.to_string(),
@@ -329,7 +331,7 @@ impl Display for Ineligible {
                 f.write_str("the standbys do not have all WAL from before the last promotion yet")
             }
             Self::NotSynchronous => f.write_str("not a synchronous standby"),
-            Self::OtherSite(site) => write!(f, "it is at site {site}; to move the cluster there, use `howdah switchover --site {site}`"),
+            Self::OtherSite(site) => write!(f, "it is at site {site}; to move the cluster there, use `howdah switchover {}`", shell_option("--site", site)),
             Self::LacksExtension => f.write_str("it lacks an extension that a database uses (`howdah doctor` names it)"),
             Self::Unfit(why) => write!(f, "{why} (`howdah doctor` has the details)"),
             Self::OtherCollation => f.write_str(

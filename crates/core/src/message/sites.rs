@@ -6,6 +6,7 @@ use super::duration;
 use crate::cluster::operation::SiteRefusal;
 use crate::forecast::SiteProspect;
 use crate::status::ClusterView;
+use crate::text::shell_option;
 
 impl Display for SiteRefusal {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
@@ -50,7 +51,11 @@ impl Display for SiteProspect {
             (true, false) => write!(f, "you must run `howdah recover` at {site}."),
             (true, true) => write!(f, "you must run `howdah adopt` at {site}."),
             (false, _) => {
-                write!(f, "you must run `howdah failover --site {site} --allow-data-loss`.")
+                write!(
+                    f,
+                    "you must run `howdah failover {} --allow-data-loss`.",
+                    shell_option("--site", site)
+                )
             }
         }
     }
@@ -62,7 +67,7 @@ pub(crate) fn lags(view: &ClusterView<'_>) -> Vec<String> {
     let describe = |site| {
         let command = match view.state.voting_site() {
             Some(_) => format!("`howdah recover` at {site}"),
-            None => format!("`howdah failover --site {site} --allow-data-loss`"),
+            None => format!("`howdah failover {} --allow-data-loss`", shell_option("--site", site)),
         };
         let (state, loss) = match view.site_lag(site) {
             None => ("gets no WAL".to_owned(), "an unknown number of commits".to_owned()),

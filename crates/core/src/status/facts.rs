@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Clients, Delay, OwnSettings, UnloggedTables};
+use super::{Clients, Delay, KnownProxies, LongWork, OwnSettings, UnloggedTables};
 use crate::ids::{Epoch, Lsn, MemberName, WallTime};
 use crate::text::Diagnostic;
 
@@ -47,6 +47,11 @@ pub struct MemberFacts {
     /// Only on a primary.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clients: Option<Clients>,
+    /// The oldest few.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub long_work: Vec<LongWork>,
+    #[serde(skip_serializing_if = "KnownProxies::is_empty")]
+    pub proxies: KnownProxies,
     /// On a primary, the first databases whose transactions are read-only by default.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub read_only_databases: Vec<String>,

@@ -9,12 +9,14 @@ mod clients;
 mod clocks;
 mod facts;
 mod left_behind;
+mod long_work;
 mod member_report;
 mod names;
 mod outage_watch;
 mod own_settings;
 pub mod problem;
 mod progress;
+mod proxies;
 mod raft;
 mod readiness;
 mod restart;
@@ -32,6 +34,7 @@ pub use facts::{
     AgentFacts, Failback, FailbackStage, FileFacts, Load, MemberFacts, MigrationProgress, Usage,
 };
 pub use left_behind::{LeftBehind, UnloggedTables};
+pub use long_work::{LongWork, WorkKind};
 pub use member_report::{Lag, MemberReport, PendingChange};
 pub(crate) use names::named;
 pub use names::{Lease, MemberRole, MemberState, RaftRole, ReplicationState, ScheduledKind};
@@ -39,8 +42,10 @@ pub use outage_watch::{LocalEvidence, OpenOutage, OutageWatch};
 pub use own_settings::{
     OwnSettings, OwnValue, SettingDifference, SettingDifferences, SettingSource,
 };
+pub use problem::ProxyFault;
 pub use problem::{Detector, Problem, ProblemStore};
 pub use progress::{Delay, DelayWatch, WalClock};
+pub use proxies::{KnownProxies, ProxyFacts, ProxySelfReport, ProxyState};
 pub use raft::{GroupNode, RaftStatus, Voters};
 pub use readiness::{Readiness, ReadinessHistory};
 pub use restart::{RestartConditions, RestartOrder};

@@ -1,5 +1,6 @@
 //! The methods of the control API that only read the state of the cluster.
 
+pub mod client_rules;
 pub(crate) mod lost;
 pub mod overview;
 pub mod routes;

@@ -16,7 +16,7 @@ use crate::local::Local;
 /// A leader that does not answer must not hold up the page.
 const QUERIES_LIMIT: Duration = Duration::from_millis(400);
 
-/// Only an operator gets the statements of the blocking sessions, and only `with_queries`.
+/// Only an admin gets the statements of the blocking sessions, and only `with_queries`.
 pub async fn answer(local: &Local, caller: &Caller, epoch: Epoch, with_queries: bool) -> Overview {
     let mut overview = local.node.with_view(|view| view.overview(clock::wall(), epoch));
     overview.clients.add_history(&local.node.observations.clients.lock());
@@ -24,7 +24,7 @@ pub async fn answer(local: &Local, caller: &Caller, epoch: Epoch, with_queries: 
     if let Principal::Authenticated(subject) = &caller.principal {
         overview.user = plain(&subject.name);
     }
-    if with_queries && overview.may_operate && !overview.clients.blockers.is_empty() {
+    if with_queries && caller.has_role(Role::Admin) && !overview.clients.blockers.is_empty() {
         let mut queries = blocking_queries(local).await;
         for blocker in &mut overview.clients.blockers {
             blocker.query = queries.remove(&blocker.pid).unwrap_or_default();

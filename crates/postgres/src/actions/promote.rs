@@ -56,6 +56,7 @@ pub async fn promote(
     );
     let session = session?;
     reserved?;
+    crate::problems::rebuild::before_promotion(postgres, &session).await?;
     let has_unlogged = postgres.prepare_unlogged(&session).await?;
     failpoint::point("Promote", "reserved");
     postgres.server.leave_recovery(epoch).await?;

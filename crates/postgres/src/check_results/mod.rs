@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
 use howdah_core::cluster::fitness::Findings;
-use howdah_core::status::{Clients, OwnSettings, UnloggedTables};
+use howdah_core::status::{Clients, LongWork, OwnSettings, UnloggedTables};
 use tokio::sync::{Notify, watch};
 
 use outcomes::Outcomes;
@@ -39,6 +39,7 @@ pub struct CheckResults {
     pub(crate) is_newly_open: AtomicBool,
     /// `None` unless the server is a primary that answers.
     pub clients: watch::Sender<Option<ClientActivity>>,
+    pub long_work: watch::Sender<Vec<LongWork>>,
     /// See `MemberFacts::read_only_databases`.
     pub read_only_databases: watch::Sender<Vec<String>>,
 }

@@ -2,6 +2,7 @@
 //! a web page or `howdah top` causes no query.
 
 mod blockers;
+mod long_work;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +29,8 @@ const COUNTS: &str = "SELECT count(*) FILTER (WHERE is_client), count(*) FILTER 
   count(*) FILTER (WHERE is_client AND state = 'active'), count(*) FILTER (WHERE is_client AND state LIKE 'idle in%'),
   count(*) FILTER (WHERE wait_event_type = 'Lock' AND query_start < now() - interval '1 s'),
   CASE WHEN NOT pg_is_in_recovery() THEN (SELECT sum(pg_stat_get_db_xact_commit(oid)) FROM pg_database) END,
-  count(*) FILTER (WHERE is_client AND (state = 'active' OR state_change > now() - interval '5 s'))
+  count(*) FILTER (WHERE is_client AND (state = 'active' OR state_change > now() - interval '5 s')),
+  coalesce(extract(epoch FROM now() - min(least(xact_start, query_start)) FILTER (WHERE is_client AND xact_start IS NOT NULL)), 0)::int8
 FROM (SELECT *, application_name <> 'howdah' AS is_client FROM pg_stat_get_activity(NULL)) a
 WHERE backend_type = 'client backend'";
 
@@ -59,9 +61,11 @@ impl ClientWatch {
             Detector::Connections,
             are_few_left.then_some(Problem::FewConnectionsLeft { clients, howdah, allowed }),
         );
+        let long_work = long_work::find(session, row.value(8, WHAT)?).await?;
         let Some(commits) = row.maybe(6, WHAT)? else {
             *self = Self::default();
-            forget(postgres);
+            forget_primary(postgres);
+            postgres.checks.long_work.send_replace(long_work);
             return Ok(());
         };
         self.count_commits(Instant::now(), commits, session::transactions());
@@ -80,6 +84,7 @@ impl ClientWatch {
         };
         problems.set(Detector::LockWaits, activity.clients.problem());
         postgres.checks.clients.send_replace(Some(activity));
+        postgres.checks.long_work.send_replace(long_work);
         Ok(())
     }
 
@@ -107,8 +112,13 @@ impl ClientWatch {
     }
 }
 
-/// Called when the server is not a primary, or cannot be asked.
+/// Called when the server cannot be asked.
 pub(crate) fn forget(postgres: &LocalPostgres) {
+    forget_primary(postgres);
+    postgres.checks.long_work.send_replace(Vec::new());
+}
+
+fn forget_primary(postgres: &LocalPostgres) {
     postgres.context.problems.set(Detector::LockWaits, None);
     postgres.checks.clients.send_replace(None);
 }

@@ -143,7 +143,7 @@ pub async fn leave_out_unusable(install: &Install, data_dir: &Path) -> Result<()
         howdah_os::spawn_blocking(move || own_files::leave_out_unusable(&bin_dir, &data_dir));
     for line in left_out.await?? {
         let file = line.file.file_name().unwrap_or_default().display();
-        tracing::warn!("{} in the restored {file} is left out: {}", line.name, line.cause);
+        tracing::warn!("{} in the copied {file} is left out: {}", line.name, line.cause);
     }
     Ok(())
 }

@@ -10,16 +10,15 @@ use howdah_pgdata::files::{self, FileError};
 
 pub(crate) type Closed = BTreeSet<String>;
 
-pub(crate) fn read(data_dir: &Path) -> Closed {
-    let text = std::fs::read(SideFile::ClosedDatabases.path(data_dir)).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
+pub(crate) fn read(data_dir: &Path) -> Result<Closed, FileError> {
+    Ok(files::read_json(&SideFile::ClosedDatabases.path(data_dir))?.unwrap_or_default())
 }
 
 /// Returns whether the list has changed.
 pub(crate) fn update(data_dir: &Path, change: impl FnOnce(&mut Closed)) -> Result<bool, FileError> {
     static ONE_AT_A_TIME: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let _locked = ONE_AT_A_TIME.lock();
-    let before = read(data_dir);
+    let before = read(data_dir)?;
     let mut closed = before.clone();
     change(&mut closed);
     let path = SideFile::ClosedDatabases.path(data_dir);

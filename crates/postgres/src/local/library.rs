@@ -7,7 +7,9 @@
 use std::fs::File;
 use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::LazyLock;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_core::Problem;
@@ -19,6 +21,7 @@ use howdah_pgdata::files::{self, IoContext as _};
 use howdah_pgdata::session::{self, Session};
 use howdah_preload::{IMAGE, TRIAL_VARIABLE, WORKS};
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use parking_lot::Mutex;
 
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
@@ -41,6 +44,7 @@ const OF_USER: &str = "WITH found AS (SELECT * FROM pg_file_settings WHERE lower
 /// The variable for the postmaster; `None` if the library does not work with the installed server.
 pub(crate) async fn before_start(postgres: &LocalPostgres) -> Option<(String, String)> {
     postgres.configuration.set_session_libraries(None);
+    postgres.configuration.has_offered_library.store(true, Ordering::Relaxed);
     let _ = files::remove_if_there(&SideFile::Library.path(&postgres.data_dir()));
     let tried = try_preload(postgres).await;
     let tried =
@@ -57,12 +61,20 @@ async fn try_preload(postgres: &LocalPostgres) -> Result<String, String> {
     if let Ok(others) = std::env::var("LD_PRELOAD") {
         value += &format!(" {others}");
     }
+    // A restart after a crash should not wait for a trial that this program has passed.
+    static PASSED: Mutex<Option<(u64, i64)>> = Mutex::new(None);
+    let program = postgres.install().bin_dir.join("postgres").metadata();
+    let program = program.ok().map(|file| (file.ino(), file.ctime()));
+    if program.is_some() && *PASSED.lock() == program {
+        return Ok(value);
+    }
     let trial = postgres.install().tool("postgres").arg("--version");
     let trial = trial.env("LD_PRELOAD", &value).env(TRIAL_VARIABLE, "1").run(|_| ());
     let finished = trial.await.map_err(|why| why.to_string())?;
     if !finished.stdout.contains(WORKS) {
         return Err(format!("it does not fit this server. {}", finished.message));
     }
+    *PASSED.lock() = program;
     Ok(value)
 }
 

@@ -33,7 +33,7 @@ impl LocalPostgres {
     pub async fn keep_unlogged(&self) -> Result<Option<Manifest>, RequestError> {
         let _locked = ONE_AT_A_TIME.lock().await;
         let data_dir = self.data_dir();
-        let known = unlogged::manifest(&data_dir);
+        let known = unlogged::manifest(&data_dir)?;
         if known.is_none() {
             // A copy may have been interrupted.
             self.remove_unlogged().await;
@@ -130,7 +130,15 @@ impl LocalPostgres {
     pub(crate) async fn prepare_unlogged(&self, session: &Session) -> Result<bool, RequestError> {
         let _locked = ONE_AT_A_TIME.lock().await;
         let data_dir = self.data_dir();
-        let Some(manifest) = unlogged::manifest(&data_dir) else { return Ok(false) };
+        let manifest = match unlogged::manifest(&data_dir) {
+            Ok(Some(manifest)) => manifest,
+            Ok(None) => return Ok(false),
+            // A cluster without a primary would be worse than empty tables.
+            Err(why) => {
+                tracing::warn!(%why, "cannot put the unlogged tables back; they will be empty");
+                return Ok(false);
+            }
+        };
         let fits = self.current_end().await?.0 == manifest.end
             && self.state().system_identifier() == Some(manifest.system_identifier);
         if !fits || !unlogged::make_ready(&data_dir, &manifest)? {
@@ -172,8 +180,9 @@ impl LocalPostgres {
 
     /// On a standby, discards the files when the cluster has continued without them.
     pub(crate) async fn discard_outdated_unlogged(&self, probe: &Probe) {
-        if unlogged::manifest(&self.data_dir())
-            .is_some_and(|kept| probe.in_recovery && probe.replay_lsn > Some(kept.end.lsn))
+        if let Ok(Some(kept)) = unlogged::manifest(&self.data_dir())
+            && probe.in_recovery
+            && probe.replay_lsn > Some(kept.end.lsn)
         {
             self.discard_unlogged().await;
         }

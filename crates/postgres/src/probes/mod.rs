@@ -16,7 +16,7 @@ use howdah_core::cluster::standby_cluster::SourceHost;
 use howdah_core::cluster::sync::Standby;
 use howdah_core::member::health::CheckOrder;
 use howdah_core::member::host::ServerStatus;
-use howdah_core::member::view::Replay;
+use howdah_core::member::view::{Replay, Unloaded};
 use howdah_core::status::problem::VolumeState;
 use howdah_core::status::{Detector, WalClock};
 use howdah_core::text::Diagnostic;
@@ -356,7 +356,7 @@ impl Probes {
             stalled: self.context.problems.has(Detector::Stalled),
             lacks_room: self.lacks_room(),
             lacks_tablespace: self.context.problems.has(Detector::MissingTablespace),
-            has_unloaded_slot: probe.in_recovery && !self.slots.unloaded_slots(probe).is_empty(),
+            unloaded: self.unloaded(probe),
             lacks_slot: self.slots.lacks_logical_slot(probe),
             in_recovery: probe.in_recovery,
             timeline,
@@ -373,6 +373,18 @@ impl Probes {
 
     pub fn note_use_of_reserve(&self, is_used: bool) {
         self.state.uses_reserve.store(is_used, Ordering::Relaxed);
+    }
+
+    fn unloaded(&self, probe: &Probe) -> Option<Unloaded> {
+        if !probe.in_recovery {
+            return None;
+        }
+        if !self.slots.unloaded_slots(probe).is_empty() {
+            return Some(Unloaded::Slot);
+        }
+        let needs_library =
+            self.configuration.workers_await_library() && self.context.state().collations_differ();
+        needs_library.then_some(Unloaded::Library)
     }
 
     fn lacks_room(&self) -> bool {

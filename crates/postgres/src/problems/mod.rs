@@ -9,7 +9,7 @@ mod consumers;
 pub(crate) mod damage;
 mod databases;
 mod disabled;
-mod own_settings;
+pub(crate) mod own_settings;
 mod program;
 pub(crate) mod rebuild;
 pub(crate) mod replication;

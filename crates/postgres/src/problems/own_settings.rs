@@ -28,7 +28,8 @@ const VALUES: &str = "SELECT name, file, written, canonical, canonical IS NOT DI
                        AND name <> 'archive_command' AS is_shown FROM pg_settings) s ON lower(s.name) = f.name
   WHERE coalesce(s.source, '') NOT IN ('default', 'override')) v
 WHERE file IS NOT NULL AND written IS NOT NULL";
-const ARCHIVES: &str = "SELECT current_setting('archive_mode') <> 'off' AND (coalesce(current_setting('archive_library', true), '') <> ''
+/// Whether PostgreSQL archives with a library, or with a command that does something.
+pub(crate) const ARCHIVES: &str = "SELECT current_setting('archive_mode') <> 'off' AND (coalesce(current_setting('archive_library', true), '') <> ''
   OR btrim(current_setting('archive_command')) !~ '^(|:|exit 0|cd \\.|(/usr)?(/bin/)?true)$')";
 
 /// Parameters with these beginnings describe one machine, or have an effect only on a standby.

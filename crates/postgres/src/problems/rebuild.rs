@@ -49,8 +49,8 @@ const DEFAULT_COLLATION: u32 = 100;
 
 /// Whether the members differ in their collations, or have done so until a moment ago.
 fn is_likely(postgres: &LocalPostgres) -> bool {
-    postgres.state().members.values().any(|member| member.tags.has_fault(Unfit::OtherCollation))
-        || !closed::read(&postgres.data_dir()).is_empty()
+    postgres.state().collations_differ()
+        || !closed::read(&postgres.data_dir()).is_ok_and(|closed| closed.is_empty())
 }
 
 pub(super) fn interval(postgres: &LocalPostgres) -> Duration {
@@ -84,22 +84,55 @@ async fn notice_missed_rebuilds(
     Ok(())
 }
 
+/// The subscriptions start with the promotion, so the server must know the closed databases before it.
+pub(crate) async fn before_promotion(
+    postgres: &LocalPostgres,
+    session: &Session,
+) -> Result<(), RequestError> {
+    if may_differ(postgres) && close_known(postgres, session).await? {
+        postgres.configuration.rewrite_files().await?;
+    }
+    Ok(())
+}
+
 /// On a primary, closes the databases that are known to differ. The next check of all databases can close further ones.
 pub(crate) async fn before_clients(postgres: &LocalPostgres) -> Result<(), RequestError> {
     let session = postgres.sessions.session(LIMIT).await?;
     notice_missed_rebuilds(postgres, &session).await?;
-    let may_differ = postgres.has_unchecked_databases() || is_likely(postgres);
-    postgres.checks.is_newly_open.store(may_differ, Ordering::Relaxed);
+    postgres.checks.is_newly_open.store(may_differ(postgres), Ordering::Relaxed);
+    close_known(postgres, &session).await.map(drop)
+}
+
+fn may_differ(postgres: &LocalPostgres) -> bool {
+    postgres.has_unchecked_databases() || is_likely(postgres)
+}
+
+/// Returns whether the list of closed databases has changed.
+async fn close_known(postgres: &LocalPostgres, session: &Session) -> Result<bool, RequestError> {
     let mut names = postgres.checks.other_collations.borrow().clone();
-    if may_differ {
-        names.extend(marked(&session).await?.into_keys());
+    if may_differ(postgres) {
+        names.extend(marked(session).await?.into_keys());
         if versions::records_default_collation(postgres.install().major) {
-            // A database whose locale this machine lacks causes an error, but admits no client either.
-            let rows = session.query(OTHER_DEFAULT, &[]).await.unwrap_or_default();
-            names.extend(rows.iter().filter_map(|row| row.try_get::<_, String>(0).ok()));
+            names.extend(with_other_default(session).await?);
         }
     }
-    Ok(closed::update(&postgres.data_dir(), |closed| closed.extend(names)).map(drop)?)
+    Ok(closed::update(&postgres.data_dir(), |closed| closed.extend(names))?)
+}
+
+async fn with_other_default(session: &Session) -> Result<Closed, SessionError> {
+    if let Ok(rows) = session.query(OTHER_DEFAULT, &[]).await {
+        return rows.iter().map(|row| get(row, 0, "a database")).collect();
+    }
+    // A database whose locale this machine lacks causes an error. It admits no client, but must not hide the others.
+    let mut found = Closed::new();
+    let of_one = format!("{OTHER_DEFAULT} AND oid = $1");
+    for row in session.query("SELECT oid FROM pg_database", &[]).await? {
+        let oid: u32 = get(&row, 0, "a database")?;
+        if let Ok([row]) = session.query(&of_one, &[&oid]).await.as_deref() {
+            found.insert(get(row, 0, "a database")?);
+        }
+    }
+    Ok(found)
 }
 
 /// Called after each check of all databases, with those that differ.
@@ -150,7 +183,7 @@ pub(super) async fn closed_databases(postgres: &LocalPostgres) -> Result<(), Req
     }
     close(postgres, marks.keys().cloned().collect()).await?;
     let mut failure = None;
-    for name in closed::read(&postgres.data_dir()) {
+    for name in closed::read(&postgres.data_dir())? {
         let problem = |cause| Some(Problem::RebuildsIndexes { database: plain(&name), cause });
         let exists = "SELECT pg_is_in_recovery() FROM pg_database WHERE datname::text = $1";
         let found = postgres.sessions.for_checks(LIMIT).await?.query(exists, &[&name]).await?;

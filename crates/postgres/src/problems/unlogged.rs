@@ -11,6 +11,7 @@ use howdah_core::status::UnloggedTables;
 use howdah_core::text::clip;
 use howdah_pgdata::data::layout::entries;
 use howdah_pgdata::data::unlogged;
+use howdah_pgdata::files::FileError;
 use howdah_pgdata::session::{SessionError, get};
 use tokio::time::{Instant, sleep};
 
@@ -44,14 +45,23 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
             let data_dir = postgres.data_dir();
             let major = postgres.install().major;
             let scanning = howdah_os::spawn_blocking(move || {
-                let dirs = scan(&data_dir, major, &dirs);
+                let dirs = scan(&data_dir, major, &dirs)?;
                 let files = dirs.values().flat_map(|(_, files)| files);
                 let bytes: u64 =
                     files.filter_map(|file| file.metadata().ok()).map(|found| found.len()).sum();
-                (dirs, bytes >> 20)
+                Ok::<_, FileError>((dirs, bytes >> 20))
             });
+            let scanned = async { Ok::<_, RequestError>(scanning.await??) }.await;
             let megabytes;
-            (dirs, megabytes) = scanning.await.unwrap_or_default();
+            (dirs, megabytes) = match scanned {
+                Ok(scanned) => scanned,
+                Err(why) => {
+                    postgres.checks.outcomes.note(SUBJECT, Err::<(), _>(why));
+                    (dirs, queried) = Default::default();
+                    sleep(RESULT_LIFETIME).await;
+                    continue;
+                }
+            };
             let files = by_database(&dirs);
             if queried
                 .as_ref()
@@ -71,10 +81,11 @@ pub(super) async fn watch(postgres: &LocalPostgres) {
 }
 
 /// A directory can disappear at any time.
-fn scan(data_dir: &Path, major: u32, known: &Directories) -> Directories {
-    let dirs = unlogged::tablespace_dirs(data_dir, major)
-        .into_iter()
-        .flat_map(|path| entries(&path).unwrap_or_default());
+fn scan(data_dir: &Path, major: u32, known: &Directories) -> Result<Directories, FileError> {
+    let mut dirs = Vec::new();
+    for tablespace in unlogged::tablespace_dirs(data_dir, major)? {
+        dirs.extend(entries(&tablespace)?);
+    }
     let examine = |dir: PathBuf| {
         let changed = dir.metadata().and_then(|metadata| metadata.modified()).ok();
         let list = || unlogged::files_in(&dir).unwrap_or_default().1;
@@ -84,7 +95,7 @@ fn scan(data_dir: &Path, major: u32, known: &Directories) -> Directories {
             .map_or_else(list, |listed| listed.1.clone());
         (dir, (changed, files))
     };
-    dirs.map(examine).collect()
+    Ok(dirs.into_iter().map(examine).collect())
 }
 
 fn by_database(dirs: &Directories) -> BTreeMap<u32, usize> {

@@ -91,7 +91,9 @@ impl Slots {
         {
             // A subscriber has such a slot only while it copies a table.
             let is_for_first_copy = slot.name.starts_with("pg_") && slot.name.contains("_sync_");
-            if let Some((database, plugin)) = slot.source.clone().filter(|_| !is_for_first_copy) {
+            if let Some((database, plugin)) = slot.source.clone()
+                && !is_for_first_copy
+            {
                 present.insert(
                     slot.name.clone(),
                     FoundSlot { definition: PermanentSlot::Logical { database, plugin }, epoch },

@@ -26,10 +26,10 @@ impl Slots {
         let target = skipped_wal::target(&state, holds_consumers, |end, period| {
             clock.bytes_before(end, period)
         });
-        let Some(target) = target.filter(|_| state.kept_slots().any(|(_, slot)| slot.is_logical()))
-        else {
+        let Some(target) = target else { return Ok(()) };
+        if !state.kept_slots().any(|(_, slot)| slot.is_logical()) {
             return Ok(());
-        };
+        }
         let session = self.sessions.session(LIMIT).await?;
         let probe = session.probe().await?;
         let logical: Vec<_> =

@@ -56,7 +56,8 @@ fn refuse_similar(status: &ClusterReport, requested: &str) -> Result<(), Failure
     let is_new = sites.clone().all(|site| site != requested);
     match sites.find(|site| is_new && site.to_lowercase() == requested.trim().to_lowercase()) {
         Some(site) => Err(Failure::Refused(format!(
-            "`{requested}` would be a new site beside `{site}`; write --site {site}, or choose a clearly different name"
+            "`{requested}` would be a new site beside `{site}`; write {}, or choose a clearly different name",
+            howdah_core::text::shell_option("--site", site)
         ))),
         None => Ok(()),
     }

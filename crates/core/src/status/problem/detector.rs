@@ -74,6 +74,7 @@ pub enum Detector {
     /// The script with this name.
     Script(String),
     Schedule,
+    LongWork,
     /// The slots of the other members.
     Slots,
     Monitoring,
@@ -113,6 +114,7 @@ pub enum Detector {
     EarlierParameters,
     ApplyFile,
     Pooler,
+    PgBouncerVersion,
     Databases,
     Port,
     /// The user's certificates for PostgreSQL, and for REST.

@@ -228,6 +228,17 @@ pub enum Problem {
     PodsNotLabeled(Diagnostic),
     /// The first fields of a line of `pg_hba`.
     ProxyWidensAccess(Diagnostic),
+    ProxyRejectsClients(Diagnostic),
+    /// A separate proxy.
+    Proxy {
+        proxy: String,
+        fault: ProxyFault,
+    },
+    /// Work that no operator watches, and the client's work for which it waits.
+    AwaitsLongWork {
+        operation: String,
+        work: String,
+    },
     TwoSides {
         stopped: Side,
         running: Side,
@@ -287,6 +298,9 @@ pub enum Problem {
     },
     FileNotApplied(Diagnostic),
     PoolerFails(Diagnostic),
+    OldPgBouncer {
+        version: String,
+    },
     DatabasesFail {
         first: String,
         cause: Diagnostic,
@@ -450,14 +464,25 @@ pub enum Problem {
     },
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProxyFault {
+    Revoked,
+    Expired,
+    Silent,
+    Stopped,
+    MissesLeader(MemberName, Diagnostic),
+    MissesStandby(MemberName, Diagnostic),
+    NotRenewed(Diagnostic),
+}
+
 impl Problem {
     /// What distinguishes this problem from others with the same code on the same member. It is usually empty.
     pub(crate) fn subject(&self) -> String {
         match self {
             Self::Volume { volume, .. } => volume.to_string(),
-            Self::ScriptFailed { script: name, .. } | Self::TaskEnded { task: name, .. } => {
-                name.clone()
-            }
+            Self::ScriptFailed { script: name, .. }
+            | Self::TaskEnded { task: name, .. }
+            | Self::Proxy { proxy: name, .. } => name.clone(),
             Self::OwnCertificateEnds { file, .. } | Self::OwnCertificateNotLoaded { file, .. } => {
                 file.clone()
             }

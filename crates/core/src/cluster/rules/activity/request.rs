@@ -55,7 +55,10 @@ impl Operation {
     pub fn needs(&self) -> Option<ActivityRequest> {
         match self {
             Self::Pause => Some(ActivityRequest::Pause),
-            Self::ReplacePasswords | Self::Provision => Some(ActivityRequest::Provision),
+            Self::ReplacePasswords | Self::Provision | Self::RestoreObjects { .. } => {
+                Some(ActivityRequest::Provision)
+            }
+            Self::EnableBackups => Some(ActivityRequest::AgentRestart),
             Self::BackupTask(task) => Some(ActivityRequest::for_task(task)),
             Self::BeginProcedure(kind) => Some(kind.request()),
             Self::Drill(_) => Some(ActivityRequest::Drill),

@@ -59,6 +59,11 @@ pub enum Operation {
     BackupTask(StoreTask),
     CancelRestore,
     ExportBackupKey,
+    EnableBackups,
+    RestoreObjects {
+        /// The database, and the tables if there are any.
+        names: String,
+    },
     Schedule {
         operation: Box<Operation>,
         /// In the format of RFC 3339.
@@ -123,6 +128,7 @@ impl Operation {
             | Self::Unfence { member } => vec![member],
             Self::CreateToken { name, role } => vec![name, role],
             Self::EndSession { session, .. } => vec![session],
+            Self::RestoreObjects { names } => vec![names],
             Self::Migrate { database }
             | Self::FinishMigration { database }
             | Self::CancelMigration { database } => vec![database],
@@ -147,6 +153,7 @@ impl Operation {
             | Self::CancelProcedure
             | Self::BackupTask(_)
             | Self::CancelRestore
+            | Self::EnableBackups
             | Self::ExportBackupKey => Vec::new(),
         }
     }
@@ -195,6 +202,8 @@ pub enum Success {
     },
     RestoreCancelled,
     KeyExported,
+    StoreConfigured,
+    ObjectsRestored,
     MemberAdmitted {
         member: MemberName,
     },

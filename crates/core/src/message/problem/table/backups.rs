@@ -153,7 +153,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// Only `howdah doctor` reports this, if the leader has neither the section `backup` nor an `archive_command`.
         NoBackups = "no_backups", Advice, [PerMember], Problem::NoBackups => {
             "the cluster archives no WAL, so a mistaken statement or the loss of all members cannot be undone",
-            "unless another program takes backups, set them up as described in docs/backups.md"
+            "unless another program takes backups, switch them on with `howdah backup enable`; see docs/backups.md"
         }
         KeyNotExported = "key_not_exported", Warning, [PerCluster], Problem::Backup(Backup::KeyNotExported) => {
             "the key of the backups exists only on the members",

@@ -60,7 +60,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         }
         /// The cluster has two members. It survives the loss of the standby. See [Witness](members.md#witness).
         OneVoter = "one_voter", Warning, [PerMember], Problem::OneVoter { voter: name, site } => {
-            let _site = site.as_ref().map(|site| format!(" --site {site}")).unwrap_or_default();
+            let _site = site.as_ref().map(|site| shell_option(" --site", site)).unwrap_or_default();
             "{name} is the only voter, so no other member takes over automatically if its machine fails",
             "add a witness with `howdah member add NAME=HOST --witness{_site}`; until then, a failover needs `howdah recover`"
         }
@@ -72,6 +72,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         }
         /// It is one of two [sites](sites.md).
         SmallSite = "small_site", Warning, [PerMember], Problem::SmallSite { site, members } => {
+            let site = shell_word(site);
             "site {site} would have no automatic failover, because it has only {members} of the three members that this needs",
             "add a server or a witness there: `howdah member add NAME=HOST --site {site}`"
         }

@@ -68,6 +68,54 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
              differently",
             "set proxy.allowlist to the networks to which this line is meant to apply, and run `howdah reload`"
         }
+        /// See [Permitted networks](proxy.md#permitted-networks).
+        ProxyRejectsClients = "proxy_rejects_clients", Warning, [PerMember], Problem::ProxyRejectsClients(line) => {
+            "the proxy rejects clients that pg_hba admits, because they would also get the line `{line}`",
+            "remove that line if the member's address does not need it; otherwise set proxy.allowlist, and run `howdah reload`"
+        }
+        /// The applications of this [separate proxy](proxy.md#a-separate-proxy) cannot write.
+        ProxyCutOff = "proxy_cut_off", Error, [PerCluster],
+        Problem::Proxy { proxy, fault: ProxyFault::MissesLeader(leader, cause) } => {
+            "the proxy {proxy} cannot reach the leader {leader} ({cause})",
+            "let that machine through the firewall, to the ports of PostgreSQL and of gRPC on each member"
+        }
+        /// Its applications would be cut off after a failover.
+        ProxyCannotFollow = "proxy_cannot_follow", Warning, [PerCluster],
+        Problem::Proxy { proxy, fault: ProxyFault::MissesStandby(standby, cause) } => {
+            "the proxy {proxy} cannot reach {standby}, which may become the leader ({cause})",
+            "let that machine through the firewall, to the ports of PostgreSQL and of gRPC on each member"
+        }
+        /// It keeps calling with a certificate that an administrator has revoked.
+        ProxyRevoked = "proxy_revoked", Error, [PerCluster], Problem::Proxy { proxy, fault: ProxyFault::Revoked } => {
+            "the members reject the proxy {proxy}, because its certificate was revoked",
+            "stop it, or run `howdah proxy --install NAME=HOST` with another name"
+        }
+        /// The members renew a certificate only while it is valid.
+        ProxyExpired = "proxy_expired", Error, [PerCluster], Problem::Proxy { proxy, fault: ProxyFault::Expired } => {
+            "the certificate of the proxy {proxy} has expired",
+            "run `howdah proxy --install NAME=HOST` again"
+        }
+        /// Less than a third of its lifetime is left.
+        ProxyNotRenewed = "proxy_not_renewed", Warning, [PerCluster],
+        Problem::Proxy { proxy, fault: ProxyFault::NotRenewed(cause) } => {
+            "the certificate of the proxy {proxy} ends soon, and cannot be renewed ({cause})",
+            "correct this, or run `howdah proxy --install NAME=HOST` again"
+        }
+        /// It has not said that it stops. The members forget it after ten minutes.
+        ProxySilent = "proxy_silent", Warning, [PerCluster], Problem::Proxy { proxy, fault: ProxyFault::Silent } => {
+            "the proxy {proxy} no longer calls any member",
+            "check its machine, the service howdah-proxy there, and the firewall for the members' gRPC port"
+        }
+        /// The members forget it after ten minutes.
+        ProxyStopped = "proxy_stopped", Advice, [Never], Problem::Proxy { proxy, fault: ProxyFault::Stopped } => {
+            "the proxy {proxy} was stopped",
+            "if its applications still run, run `systemctl start howdah-proxy` there"
+        }
+        /// See [Long transactions](operation.md#long-transactions).
+        AwaitsLongWork = "awaits_long_work", Advice, [Never], Problem::AwaitsLongWork { operation, work } => {
+            "{operation} waits for up to 10 min, because it would end {work}",
+            "wait, or end that session with `howdah top`"
+        }
         /// Without enough answers, there are no [early elections](early-elections.md).
         BeatsUnanswered = "beats_unanswered", Warning, [PerCluster, WithAnyAbsence, LaterInPlannedWork],
         Problem::BeatsUnanswered(members) => {

@@ -43,10 +43,12 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         }
         /// PostgreSQL does not start with this data directory.
         WrongOwner = "wrong_owner", ErrorOnLeader, [PerMember], Problem::WrongOwner { path, owner, required: uid } => {
+            let path = shell_word(path);
             "{path} belongs to user {owner}, but PostgreSQL runs as user {uid}",
             "run `chown -R {uid} {path}`"
         }
         WrongMode = "wrong_mode", ErrorOnLeader, [PerMember], Problem::WrongMode { path, mode } => {
+            let path = shell_word(path);
             "{path} has mode {mode:04o}, but PostgreSQL requires 0700 or 0750",
             "run `chmod 700 {path}`"
         }
@@ -78,6 +80,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// Howdah has taken over one of Debian's clusters, and has upgraded it. `pg_lsclusters` shows that cluster as down.
         DebianCluster = "debian_cluster", Warning, [PerMember],
         Problem::DebianCluster { major, file, is_upgraded: true } => {
+            let file = shell_word(file);
             "Debian lists its data as a cluster of PostgreSQL {major}, so `pg_dropcluster` or the purge of that version would \
              delete the data",
             "run `mv {file} {file}.unused` there; Howdah does not use that file"
@@ -85,6 +88,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// Howdah has taken over one of Debian's clusters. Keep the file as long as you may [return to Patroni](coming-from-patroni.md).
         ListedByDebian = "listed_by_debian", Advice, [PerMember],
         Problem::DebianCluster { major, file, is_upgraded: false } => {
+            let file = shell_word(file);
             "Debian lists its data as a cluster of PostgreSQL {major}, so `pg_dropcluster` would delete the data",
             "run `mv {file} {file}.unused` there; Howdah does not use that file"
         }

@@ -26,9 +26,9 @@ use super::{
 use crate::cluster::backup::{BackupProblem as Backup, StoreTask};
 use crate::cluster::plans::new_defaults::Unchosen;
 use crate::message::{postgres_version, seconds as time};
-use crate::status::problem::{ArchiveObstacle, SlotProblem, VolumeState};
+use crate::status::problem::{ArchiveObstacle, ProxyFault, SlotProblem, VolumeState};
 use crate::status::{Problem, SettingDifferences};
-use crate::text::list;
+use crate::text::{list, shell_option, shell_word, sql_name};
 
 use backups::rows as backups;
 use certificates::rows as certificates;

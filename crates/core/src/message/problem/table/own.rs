@@ -58,6 +58,12 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "{cause}",
             "see the log of its container, and correct `pooler.parameters` or `pooler.resources`"
         }
+        /// It can admit a role whose password is missing or has expired (CVE-2026-145678, CVE-2026-145680). A distribution may have
+        /// repaired its package without changing the version. A separate proxy only logs this.
+        OldPgBouncer = "old_pgbouncer", Advice, [PerMember], Problem::OldPgBouncer { version } => {
+            "PgBouncer {version} has published faults in its login",
+            "install version 1.26.2 or later; for the chart, build the image again"
+        }
         /// It has rejected a [notification](alerts.md#notifications), or three attempts have failed.
         NotificationsFail = "notifications_fail", Warning, [Never], Problem::NotificationsFail(cause) => {
             "the webhook does not accept notifications ({cause})",

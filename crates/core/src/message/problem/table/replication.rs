@@ -11,14 +11,16 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         }
         /// The leader keeps trying. See [Move a database in](migrate.md#if-something-fails).
         MigrationStopped = "migration_stopped", Error, [PerCluster], Problem::MigrationStopped { database, cause } => {
+            let name = shell_word(database);
             "the migration of {database} has stopped: {cause}",
-            "see \"If something fails\" in docs/migrate.md; the source keeps its WAL until the migration continues, or `howdah migrate --cancel {database}` ends it"
+            "see \"If something fails\" in docs/migrate.md; the source keeps its WAL until the migration continues, or `howdah migrate --cancel={name}` ends it"
         }
         /// The slot keeps more than 1 GB, or more than half of the source's `max_slot_wal_keep_size`.
         MigrationBehind = "migration_behind", Warning, [PerCluster], Problem::MigrationBehind { database, bytes } => {
             let bytes = crate::message::size(*bytes);
+            let name = shell_word(database);
             "the source of {database} keeps {bytes} of WAL for the migration",
-            "watch the free space of the source; if it runs short, run `howdah migrate --cancel {database}`"
+            "watch the free space of the source; if it runs short, run `howdah migrate --cancel={name}`"
         }
         /// See [A standby does not stream](troubleshooting.md#a-standby-does-not-stream).
         NotStreaming = "not_streaming", Warning, [StageOf(NotReplicating)], Problem::NotStreaming(cause) => {

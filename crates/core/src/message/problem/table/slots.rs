@@ -41,9 +41,10 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// See [Subscriptions and jobs](restore.md#subscriptions-and-jobs).
         SubscriptionDisabled = "subscription_disabled", Warning, [PerCluster],
         Problem::SubscriptionDisabled { subscription, database } => {
+            let name = sql_name(subscription);
             "a restore has disabled the subscription {subscription} in the database {database}",
             "its publisher does not send the rows again that it has sent since the target, and another cluster may still use its \
-             slot; create it again with a new slot and a new copy of its tables, or run `ALTER SUBSCRIPTION {subscription} ENABLE` there \
+             slot; create it again with a new slot and a new copy of its tables, or run `ALTER SUBSCRIPTION {name} ENABLE` there \
              if neither applies"
         }
         SlotNotCreated = "slot_not_created", Error, [PerCluster],
