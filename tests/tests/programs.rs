@@ -1,6 +1,6 @@
 //! PostgreSQL's own programs as clients. These are questions for the cluster of `proxy`.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use howdah_tests::clients::proxy_clients::{read_write_config, session};
 use howdah_tests::clients::rest;
 use howdah_tests::cluster::{PASSWORD, printed};
+use howdah_tests::process::KillOnDrop;
 use howdah_tests::programs::separate_proxy::SeparateProxy;
 use howdah_tests::{Cluster, wait_for};
 
@@ -62,6 +63,16 @@ pub(crate) async fn the_first_database_can_be_dropped_and_created_again(
     cluster: &Cluster,
 ) -> Result<()> {
     let leader = &cluster.members[cluster.leader().await?];
+    // This stands for a session that a task of the agent holds while it waits.
+    let mut held = leader.psql_command("SELECT");
+    held.args(["-f", "-"]).env("PGAPPNAME", "howdah").stdin(Stdio::piped()).stdout(Stdio::null());
+    let _held = KillOnDrop(held.spawn()?);
+    wait_for("the session is open", || async {
+        let sql = "SELECT count(*) FROM pg_stat_activity WHERE query = 'SELECT' AND state = 'idle'";
+        ensure!(leader.psql(sql)? == "1", "it is not");
+        Ok(())
+    })
+    .await?;
     let mut psql = leader.psql_command("\\connect template1");
     for statement in [
         "CREATE DATABASE copy TEMPLATE postgres",

@@ -30,6 +30,17 @@ const DATABASE_IS_LOCKED: &str =
 WHERE d.datname = current_database() AND l.classid = 'pg_database'::regclass
   AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
 
+/// Ends the idle sessions of this agent in a database that such a statement has locked.
+const END_AWAITED_SESSIONS: &str =
+    "SELECT left(query, 60), pg_terminate_backend(pid) FROM pg_stat_activity a
+WHERE application_name = 'howdah' AND usename = session_user AND client_port = -1 AND state = 'idle'
+  AND datname <> current_database()
+  AND EXISTS (SELECT FROM pg_locks l WHERE l.classid = 'pg_database'::regclass AND l.objid = a.datid
+              AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
+/// Most sessions end by themselves within this time.
+const CLOSING_TIME: Duration = Duration::from_millis(500);
+const CLOSING_LIMIT: Duration = Duration::from_secs(2);
+
 pub struct Sessions {
     pub(super) context: Arc<Context>,
     /// The index of the account that has worked last.
@@ -174,6 +185,24 @@ impl Sessions {
     /// Leaves the first database if a statement is waiting to drop, rename or copy it, as the output of `pg_dumpall --clean`
     /// does. PostgreSQL waits 5 s for the other sessions.
     pub(crate) async fn make_way(&self) -> Result<(), SessionError> {
+        self.close_kept_sessions_if_awaited().await?;
+        if self.uses_first_database() {
+            return Ok(());
+        }
+        // Any task can hold a session while it waits for something that the statement delays.
+        tokio::time::sleep(CLOSING_TIME).await;
+        let session = self.session(CLOSING_LIMIT).await?;
+        for row in session.rows(END_AWAITED_SESSIONS).await?.concat() {
+            let last_statement = row.text(0, "a statement")?;
+            tracing::debug!(
+                last_statement,
+                "ended a session of the agent, because a statement needs its database"
+            );
+        }
+        Ok(())
+    }
+
+    async fn close_kept_sessions_if_awaited(&self) -> Result<(), SessionError> {
         let mut open = [&self.kept_session, &self.check_session].into_iter();
         let session =
             open.find_map(|kept| kept.lock().clone().filter(|session| !session.is_closed()));
