@@ -7,6 +7,7 @@ mod administrator;
 mod authorization;
 mod backups;
 mod bootstrap;
+mod catch_up;
 mod certificates;
 mod checkers;
 mod compat;

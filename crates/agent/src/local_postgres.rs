@@ -8,6 +8,8 @@ use howdah_config::Config;
 use howdah_core::{ClusterState, Lsn, MemberName, Problem};
 use howdah_node::NodeHandle;
 use howdah_postgres::context::cluster::{Archive, Cluster};
+use howdah_transfer::Incoming;
+use tokio::sync::mpsc;
 
 pub(crate) fn archive(config: &Config) -> Archive {
     Archive {
@@ -30,6 +32,10 @@ impl Cluster for KnownCluster {
 
     fn has_own_archive(&self) -> bool {
         self.0.config.backup.is_some()
+    }
+
+    fn copy_from(&self, member: &MemberName, requests: mpsc::Receiver<Vec<u8>>) -> Incoming {
+        howdah_operations::copies::request(&self.0, member, requests)
     }
 
     fn record_kill(&self, why: String) {

@@ -367,6 +367,9 @@ fn start_tasks(
         crate::upkeep::reachability::run,
     );
     node.spawn_work("room for PostgreSQL", context.clone(), crate::upkeep::room::run);
+    node.spawn_work("warm cache", context.clone(), |context| {
+        howdah_operations::warming::run(context.node.clone(), context.postgres.clone())
+    });
     node.spawn_work("last commit", context.clone(), crate::upkeep::last_commit::run);
     node.spawn_work("orphaned sessions", context.clone(), crate::client_access::orphans::run);
     node.spawn_work("major upgrades", context.clone(), crate::upgrade::watch);

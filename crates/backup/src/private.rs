@@ -241,7 +241,9 @@ impl<'a> PrivateRestore<'a> {
         let last_commit = restore(&site, plan, (root, root)).await?;
         let dir = data_dir(root);
         let log = root.join("postgresql.log");
-        self.install.tool("initdb").arg("--sync-only").arg(&dir).run(|_| ()).await?;
+        let restored = dir.clone();
+        howdah_os::spawn_blocking(move || howdah_pgdata::data::layout::sync_data(&restored))
+            .await??;
         // pg_ctl passes its paths to a shell, so they are relative.
         let start = self.install.tool("pg_ctl").in_dir(root).arg("start").arg("--silent");
         let start = start.arg("--timeout=600").env("PGDATA", "data").arg("--log=postgresql.log");

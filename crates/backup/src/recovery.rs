@@ -126,7 +126,7 @@ impl<E: Engine> Site<'_, E> {
             if !restored::keep_configuration(self.data_dir, &dir)? {
                 after_restore::leave_out_unusable(self.install, &dir).await?;
             }
-            restored::complete(self.install, &dir).await?;
+            restored::complete(&dir).await?;
             room.end()
         };
         let result = fill.await;

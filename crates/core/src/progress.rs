@@ -14,6 +14,12 @@ pub enum ProgressStep {
         from: MemberName,
         to: MemberName,
     },
+    /// The candidate of a switchover reads the pages that the leader has in memory.
+    Warming {
+        member: MemberName,
+        read_bytes: u64,
+        total_bytes: u64,
+    },
     EpochEndRequested {
         epoch: Epoch,
     },

@@ -11,6 +11,7 @@ use howdah_core::report::ClusterReport;
 use howdah_core::status::ClusterView;
 use howdah_core::{ClusterState, Command, MemberName, Outcome, Rejection, Timings};
 use howdah_rpc::access::Access;
+use howdah_rpc::channel::{self, BadAddress, Channel};
 use howdah_rpc::peer_client::RemoteMember;
 use tokio::sync::watch;
 
@@ -21,6 +22,8 @@ use crate::observations::Observations;
 use crate::problems::Problems;
 use crate::statuses::StatusStore;
 use crate::supervisor::Supervisor;
+
+const BULK_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// This member, apart from its PostgreSQL.
 pub struct NodeHandle {
@@ -206,10 +209,25 @@ impl NodeHandle {
 
     /// A client for the agent of a member. It shares the connection with Raft's messages.
     pub fn remote(&self, name: &MemberName) -> Result<RemoteMember, OperationError> {
+        self.remote_by(name, |address| self.log.channel(address))
+    }
+
+    /// The same, on a new connection for much data.
+    pub fn remote_for_bulk(&self, name: &MemberName) -> Result<RemoteMember, OperationError> {
+        self.remote_by(name, |address| {
+            channel::for_bulk(address, BULK_CONNECT_TIMEOUT, &self.access)
+        })
+    }
+
+    fn remote_by(
+        &self,
+        name: &MemberName,
+        open: impl FnOnce(&str) -> Result<Channel, BadAddress>,
+    ) -> Result<RemoteMember, OperationError> {
         let unknown = || OperationError::NoSuchMember { member: name.0.clone() };
         let state = self.state();
         let address = &state.any_member(name).ok_or_else(unknown)?.control_address;
-        let channel = self.log.channel(address).map_err(|why| {
+        let channel = open(address).map_err(|why| {
             tracing::warn!(member = %name, %why, "cannot connect to the member");
             OperationError::MemberUnreachable { member: name.clone() }
         })?;

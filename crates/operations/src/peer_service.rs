@@ -1,12 +1,14 @@
 //! `howdah.peer.v1`, the API for other members: this member's status, and commands for it.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use howdah_core::{MemberName, Timeline, WallTime};
 use howdah_node::{LocalCommand, clock};
 use howdah_postgres::actions::fetch_wal::{self, Piece};
+use howdah_postgres::local::LocalPostgres;
 use howdah_rpc::access::Caller;
 use howdah_rpc::error_reason::ErrorReason;
 use howdah_rpc::peer::peer_server::Peer;
@@ -17,6 +19,7 @@ use howdah_rpc::peer::{
     WatchRequest,
 };
 use howdah_rpc::status_stream::StatusSender;
+use howdah_transfer::Incoming;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::Stream;
@@ -43,6 +46,10 @@ fn parts_of(file: tokio::io::Take<tokio::fs::File>) -> FileParts {
     }))
 }
 
+fn file_parts(messages: Incoming) -> Response<FileParts> {
+    Response::new(Box::pin(messages.map_ok(|bytes| FilePart { bytes }).map_err(Status::aborted)))
+}
+
 #[derive(Clone)]
 pub struct PeerService {
     pub local: Local,
@@ -57,6 +64,10 @@ impl PeerService {
         }
         Err(ErrorReason::OtherMember
             .status(format!("this is member {}, not {member}", self.local.node.me)))
+    }
+
+    fn postgres(&self) -> Result<&Arc<LocalPostgres>, Status> {
+        self.local.postgres.as_ref().ok_or_else(|| Status::failed_precondition("it has no data"))
     }
 
     fn unpack<T: serde::de::DeserializeOwned>(
@@ -222,11 +233,7 @@ impl Peer for PeerService {
 
     async fn fetch_unlogged(&self, request: Request<peer::UnloggedRequest>) -> Answer<FileParts> {
         self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
-        let postgres = self
-            .local
-            .postgres
-            .as_ref()
-            .ok_or_else(|| Status::failed_precondition("it has no data"))?;
+        let postgres = self.postgres()?;
         let parts = crate::unlogged::send(postgres)
             .await
             .map_err(|why| Status::not_found(why.to_string()))?;
@@ -237,11 +244,7 @@ impl Peer for PeerService {
         let peer::UnloggedRequest { scope, member, source } = request.into_inner();
         self.check_target(&scope, &member)?;
         let node = &self.local.node;
-        let postgres = self
-            .local
-            .postgres
-            .as_ref()
-            .ok_or_else(|| Status::failed_precondition("it has no data"))?;
+        let postgres = self.postgres()?;
         let fetched = crate::unlogged::fetch(
             node,
             postgres,
@@ -258,9 +261,7 @@ impl Peer for PeerService {
 
     async fn restore_objects(&self, request: Request<Parcel>) -> Answer<FileParts> {
         let order = self.unpack(request)?;
-        let postgres = self.local.postgres.as_ref();
-        let install =
-            postgres.ok_or_else(|| Status::failed_precondition("it has no data"))?.install();
+        let install = self.postgres()?.install();
         let reports = howdah_objects::start(self.local.node.clone(), install.clone(), order);
         let encode =
             |report| Ok(FilePart { bytes: serde_json::json!(report).to_string().into_bytes() });
@@ -284,6 +285,35 @@ impl Peer for PeerService {
         Ok(Response::new(Box::pin(
             answers.map_ok(|bytes| FilePart { bytes }).map_err(Status::from),
         )))
+    }
+
+    type CopyDataStream = FileParts;
+
+    async fn copy_data(&self, request: Request<Streaming<Parcel>>) -> Answer<FileParts> {
+        let mut parcels = request.into_inner();
+        let first = parcels.message().await?.unwrap_or_default();
+        self.check_target(&first.scope, &first.member)?;
+        crate::copies::require_tls(&self.local.node).map_err(Status::failed_precondition)?;
+        let requests =
+            parcels.map_ok(|parcel| parcel.bytes).map_err(|why| why.message().to_owned());
+        Ok(file_parts(crate::copies::serve(self.postgres()?.clone(), requests.boxed())))
+    }
+
+    type CachedPagesStream = FileParts;
+
+    async fn cached_pages(&self, request: Request<Parcel>) -> Answer<FileParts> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        let files = crate::warming::cached_pages(self.postgres()?).await;
+        let parts = (0..files.len()).map(move |index| Ok(files[index].clone()));
+        Ok(file_parts(futures::stream::iter(parts).boxed()))
+    }
+
+    type WarmUpStream = FileParts;
+
+    async fn warm_up(&self, request: Request<Parcel>) -> Answer<FileParts> {
+        self.check_target(&request.get_ref().scope, &request.get_ref().member)?;
+        let postgres = self.postgres()?.clone();
+        Ok(file_parts(crate::warming::at_once(self.local.node.clone(), postgres)))
     }
 
     async fn change_store(&self, request: Request<Parcel>) -> Answer<TaskResponse> {

@@ -62,3 +62,16 @@ pub fn omits_library() -> bool {
 pub const fn omits_library() -> bool {
     false
 }
+
+/// Whether a test wants a copy that keeps pages without this condition, to show that it notices that.
+#[cfg(feature = "fault-injection")]
+pub fn omits_proof(condition: &str) -> bool {
+    static OMITTED: std::sync::LazyLock<Option<String>> =
+        std::sync::LazyLock::new(|| std::env::var("HOWDAH_TEST_WITHOUT_PROOF").ok());
+    OMITTED.as_deref() == Some(condition)
+}
+
+#[cfg(not(feature = "fault-injection"))]
+pub const fn omits_proof(_: &str) -> bool {
+    false
+}

@@ -29,6 +29,17 @@ pub fn has_several_grantors(major: u32) -> bool {
     major >= 16
 }
 
+/// The queries that begin and end a base backup of a session. The second returns its end, and its label.
+pub fn backup_statements(major: u32, is_fast: bool) -> (String, &'static str) {
+    if major >= 15 {
+        let begin = format!("SELECT pg_backup_start('howdah', {is_fast})");
+        (begin, "SELECT lsn, labelfile FROM pg_backup_stop(false)")
+    } else {
+        let begin = format!("SELECT pg_start_backup('howdah', {is_fast}, false)");
+        (begin, "SELECT lsn, labelfile FROM pg_stop_backup(false, false)")
+    }
+}
+
 /// Whether `promote_trigger_file` exists. Whatever creates that file promotes the server.
 pub fn has_promote_trigger_file(major: u32) -> bool {
     major <= 15

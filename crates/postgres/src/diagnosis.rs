@@ -73,6 +73,11 @@ impl Diagnosis {
         damage.clone().filter(|(count, _)| *count >= DAMAGED_AFTER).map(|(_, cause)| cause)
     }
 
+    /// Whether a server has ended because of its data.
+    pub(crate) fn suspects_damage(&self) -> bool {
+        self.findings.lock().damage.is_some()
+    }
+
     /// Called when the data was replaced, or an operator may have repaired it.
     pub fn forget_damage(&self) {
         let mut diagnosis = self.findings.lock();

@@ -93,5 +93,6 @@ failed_from!(
     howdah_pgdata::conf::settings::SettingsError,
     howdah_pgdata::data::swap::SwapError,
     howdah_pgdata::wal::walscan::WalScanError,
+    howdah_transfer::TransferError,
     tokio::task::JoinError,
 );

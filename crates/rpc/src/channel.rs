@@ -14,7 +14,8 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tonic::transport::{Channel, Endpoint, Uri};
+pub use tonic::transport::Channel;
+use tonic::transport::{Endpoint, Uri};
 
 use crate::access::Access;
 
@@ -28,6 +29,10 @@ pub struct BadAddress {
 }
 
 const SILENCE_LIMIT: Duration = Duration::from_secs(1);
+/// A keep-alive message waits behind the data.
+const BULK_SILENCE_LIMIT: Duration = Duration::from_secs(45);
+/// So much can be on its way, which allows 1 Gbit/s with a round trip of 60 ms.
+const WINDOW_BYTES: u32 = 8 << 20;
 
 /// The time limits for a new connection.
 #[derive(Clone, Copy)]
@@ -87,6 +92,18 @@ pub fn with_silence_limit(
     open(address, Opening { round_trip: connect_timeout, attempts: 1 }, silence_limit, access)
 }
 
+/// A channel for much data. It has its own connection, on which it delays no other message.
+///
+/// # Errors
+/// If the address is malformed.
+pub fn for_bulk(
+    address: &str,
+    connect_timeout: Duration,
+    access: &Access,
+) -> Result<Channel, BadAddress> {
+    open(address, Opening { round_trip: connect_timeout, attempts: 4 }, BULK_SILENCE_LIMIT, access)
+}
+
 fn open(
     address: &str,
     opening: Opening,
@@ -113,6 +130,8 @@ fn open(
         .connect_timeout(opening_limit(opening.slowest_round_trip()))
         .http2_keep_alive_interval(Duration::from_secs(2))
         .keep_alive_timeout(silence_limit)
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(2 * WINDOW_BYTES)
         .keep_alive_while_idle(true);
     Ok(match access {
         Access::Insecure => {

@@ -12,6 +12,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::channel::root_cause;
 use crate::convert::decode_refusal;
 use crate::convert::operation::TaskResult;
 use crate::peer::peer_client::PeerClient;
@@ -202,9 +203,31 @@ impl RemoteMember {
         &mut self,
         sent: impl Stream<Item = Vec<u8>> + Send + 'static,
     ) -> Result<FileParts, Diagnostic> {
+        let answers = self.client.tunnel(self.parcels(sent)).await;
+        Ok(FileParts(answers.map_err(|why| cause(&why))?.into_inner()))
+    }
+
+    fn parcels<S: Stream<Item = Vec<u8>>>(&self, sent: S) -> impl Stream<Item = Parcel> + use<S> {
         let first = tokio_stream::once(self.parcel(Vec::new()));
-        let parcels = first.chain(sent.map(|bytes| Parcel { bytes, ..Parcel::default() }));
-        Ok(FileParts(self.client.tunnel(parcels).await.map_err(|why| cause(&why))?.into_inner()))
+        first.chain(sent.map(|bytes| Parcel { bytes, ..Parcel::default() }))
+    }
+
+    pub async fn copy_data(
+        &mut self,
+        requests: impl Stream<Item = Vec<u8>> + Send + 'static,
+    ) -> Result<FileParts, Diagnostic> {
+        let answers = self.client.copy_data(self.parcels(requests)).await;
+        Ok(FileParts(answers.map_err(|why| cause(&why))?.into_inner()))
+    }
+
+    pub async fn cached_pages(&mut self) -> Result<FileParts, Diagnostic> {
+        let files = self.client.cached_pages(self.parcel(Vec::new())).await;
+        Ok(FileParts(files.map_err(|why| cause(&why))?.into_inner()))
+    }
+
+    pub async fn warm_up(&mut self) -> Result<FileParts, Diagnostic> {
+        let reports = self.client.warm_up(self.parcel(Vec::new())).await;
+        Ok(FileParts(reports.map_err(|why| cause(&why))?.into_inner()))
     }
 
     pub async fn change_store(
@@ -230,6 +253,10 @@ impl FileParts {
     /// `None` at the end of the file.
     pub async fn next_part(&mut self) -> Result<Option<Vec<u8>>, Diagnostic> {
         Ok(self.0.message().await.map_err(|why| cause(&why))?.map(|part| part.bytes))
+    }
+
+    pub fn into_stream(self) -> impl Stream<Item = Result<Vec<u8>, String>> {
+        self.0.map(|part| part.map(|part| part.bytes).map_err(|why| root_cause(&why)))
     }
 }
 

@@ -1,5 +1,5 @@
 //! The output of PostgreSQL's programs: `pg_waldump`, `pg_dump`, `pg_restore`, `pg_basebackup`, `postgres --version` and
-//! `postgres --describe-config`; and the log of pgBackRest.
+//! `postgres --describe-config`; the log of pgBackRest; and the messages of a copy.
 
 use howdah_backup::pgbackrest::messages;
 use howdah_core::Lsn;
@@ -15,6 +15,7 @@ pub fn tool_output(bytes: &[u8]) -> bool {
     let (objects, script) = howdah_migration::read_dump(bytes);
     assert_eq!(crate::text(&script).matches('\n').count(), text.matches('\n').count() + 1);
     let mut accepted = !objects.is_empty();
+    accepted |= howdah_transfer::is_valid_answer(bytes.to_vec());
     assert!(howdah_objects::read_list(&text) <= text.lines().count());
     assert!(!messages::cause(&text).contains(char::is_control));
     assert!(messages::faults(&text).iter().all(|fault| !fault.contains('\n')));

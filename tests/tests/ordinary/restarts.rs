@@ -124,8 +124,9 @@ async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result
     let reinit = || cluster.howdah_command(&["reinit", "--yes", "n3"]);
     let _first = howdah_tests::process::KillOnDrop(reinit().spawn()?);
     let sender = wait_for("a copy", || async {
-        let pid =
-            leader.psql("SELECT pid FROM pg_stat_progress_basebackup WHERE backup_streamed > 0")?;
+        let pid = leader.psql(
+            "SELECT active_pid FROM pg_replication_slots WHERE slot_name ~ '^copy_for_howdah'",
+        )?;
         pid.parse().context("none is running")
     })
     .await?;

@@ -8,7 +8,7 @@ use howdah_core::cluster::backup::catalog::Backup;
 use howdah_core::cluster::backup::wal::WalPath;
 use howdah_core::member::host::Answer;
 use howdah_core::{Epoch, MemberName, Position};
-use howdah_postgres::actions::{copy, rebuild};
+use howdah_postgres::actions::{copy, copy_pages, rebuild};
 use howdah_postgres::error::RequestError;
 use howdah_postgres::source;
 use tokio::time::Instant;
@@ -114,6 +114,9 @@ async fn restore_standby(local: &LocalBackups, epoch: Epoch) -> Result<Option<An
         return Ok(None);
     }
     let mut stores = store::best_first(&local.node);
+    if !stores.is_empty() && Box::pin(copy_pages::has_head_start(postgres)).await {
+        stores.retain(|(config, ..)| config.use_for_copies == Some(true));
+    }
     stores.retain(|(config, archive, _)| {
         config.use_for_copies != Some(false) && !archive.needs_backup
     });

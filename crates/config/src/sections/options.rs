@@ -52,6 +52,10 @@ fn read(
                 report.error(&place, &path, format!("invalid option `{name}`"), &remedy);
             }
             ("waldir", Some(dir)) if dir.starts_with('/') => wal_dir = Some(dir.into()),
+            ("compress", _) if key == "basebackup" => {
+                let what = "`compress` has no effect; members compress a copy by themselves if the link is slow";
+                report.warn(&place, &path, what, "remove it");
+            }
             _ if !is_passed(name) => {
                 let what = format!("`{name}` is set by howdah; this option is ignored");
                 report.warn(&place, &path, what, "remove it");

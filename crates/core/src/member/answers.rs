@@ -329,6 +329,7 @@ impl Member {
                 (copies.leader_is_full, copies.is_excused) = (true, true)
             }
             RepairFailure::Source | RepairFailure::OwnVolume => copies.is_excused = true,
+            RepairFailure::CopyIsSmaller => self.postgres.cannot_rewind = true,
             RepairFailure::NeedsLostWal => {
                 self.postgres.cannot_rewind |= safety_rules().repair_escalates
             }

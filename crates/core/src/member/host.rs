@@ -446,4 +446,6 @@ pub enum RepairFailure {
     OwnVolume,
     /// The server cannot start without WAL that is not part of the cluster's history, so no rewind will ever succeed.
     NeedsLostWal,
+    /// pg_rewind would transfer more than a copy, because it fetches the source's `pg_wal` and log.
+    CopyIsSmaller,
 }

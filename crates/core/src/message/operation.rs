@@ -84,6 +84,12 @@ impl Display for ProgressStep {
             Self::HandoverRequested { from, to } => {
                 write!(f, "asked {from} to switch over to {to}")
             }
+            Self::Warming { member, read_bytes, total_bytes } => write!(
+                f,
+                "{member} reads the leader's pages into its cache: {} of {}",
+                super::size(*read_bytes),
+                super::size(*total_bytes)
+            ),
             Self::EpochEndRequested { .. } => f.write_str("asked the leader to step down"),
             Self::ArchiveLeftBehind { bytes } => write!(
                 f,

@@ -32,6 +32,12 @@ pub(crate) fn checks(
     })
 }
 
+fn candidate(node: &NodeHandle, request: &SwitchoverRequest) -> Result<MemberName, OperationError> {
+    let (checks, candidate) = checks(node, request);
+    first_unmet(&checks).map_or(Ok(()), Err)?;
+    candidate.ok_or(OperationError::NoCandidate)
+}
+
 impl Perform for SwitchoverRequest {
     type Done = Success;
     type Error = OperationError;
@@ -53,12 +59,14 @@ impl Perform for SwitchoverRequest {
                 (!self.site.is_empty() || !view.awaits_candidate(wanted.as_ref())).then_some(())
             })
             .await;
-        let (checks, candidate) = checks(&run.node, &self);
-        first_unmet(&checks).map_or(Ok(()), Err)?;
-        let to = candidate.ok_or(OperationError::NoCandidate)?;
+        let to = candidate(&run.node, &self)?;
         let state = run.node.state();
         if state.is_standby_cluster() {
             return super::standby_cluster::change_leader(run, to).await;
+        }
+        // The request names the epoch from before this wait, so that it does not end that of a later leader.
+        if crate::warming::await_candidate(run, &to).await? {
+            candidate(&run.node, &Self { candidate: to.0.clone(), ..self })?;
         }
         let from = state.held().ok_or(OperationError::NoLeader)?.holder.clone();
         let epoch = state.epoch();

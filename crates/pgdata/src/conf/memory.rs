@@ -123,6 +123,18 @@ pub fn usable_mb() -> Option<u64> {
     (usable < total || !is_pod).then_some(usable >> 20)
 }
 
+/// How many bytes the kernel's cache can hold for the server, and how many more it can take without evicting any.
+pub fn room_for_cache() -> (u64, u64) {
+    let bytes = |key| meminfo_kb(key).unwrap_or(0) << 10;
+    let (total, available) = (bytes("MemTotal:"), bytes("MemAvailable:"));
+    match usable_mb().map(|mb| mb << 20) {
+        Some(usable) if usable >> 20 == total >> 20 => (available / 10 * 8, bytes("MemFree:") / 2),
+        // The shared buffers and the sessions count against the limit of a control group, too.
+        Some(usable) => (available.min(usable) / 2, 0),
+        None => (available / 4, 0),
+    }
+}
+
 /// Those in use count, too, because the running server may have them.
 fn huge_page_bytes() -> Option<u128> {
     let sizes =

@@ -1,8 +1,8 @@
-//! Copies another member's data.
+//! The destination of new data, and a copy with pg_basebackup, for a source whose agent cannot send the data.
 //!
-//! The agent keeps this order: the server is stopped; [`base_backup`] copies into the stage `New` of each place
+//! The agent keeps this order: the server is stopped; the data is copied into the stage `New` of each place
 //! ([`crate::data::layout`]) while [`Marker::Cloning`] is set; a new data id is saved; [`crate::data::swap`] puts the copy in use;
-//! the replaced data is deleted once the new server streams. After a crash, a copy with the marker is made again.
+//! the replaced data is deleted once the new server streams. A copy with the marker is incomplete.
 
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt as _;
@@ -14,7 +14,7 @@ use howdah_pki::Paths;
 
 use crate::conf::settings::{SettingsError, conninfo_value, host_options, tls};
 use crate::data::datadir::Marker;
-use crate::data::layout::{Layout, Place, Stage, tablespace_links, version_dirs};
+use crate::data::layout::{self, Layout, Place, Stage, tablespace_links, version_dirs};
 use crate::data::signals;
 use crate::data::swap::{self, SwapError};
 use crate::files::{self, FileError, IoContext as _};
@@ -22,7 +22,7 @@ use crate::install::Install;
 use crate::tool::{Tool, ToolError};
 
 /// How long a source may be silent while it sends files.
-pub(super) const TRANSFER_IDLE_LIMIT: Duration = Duration::from_secs(45);
+pub const TRANSFER_IDLE_LIMIT: Duration = Duration::from_secs(45);
 /// The same before and after this, for example during its checkpoint. It also applies to the user's methods.
 pub const PREPARATION_IDLE_LIMIT: Duration = Duration::from_secs(3600);
 
@@ -75,7 +75,7 @@ pub struct Progress {
     pub bytes: u64,
     /// As estimated by the source.
     pub total: u64,
-    /// Set when all files have arrived, and only their sync remains: the copy has the WAL up to here.
+    /// The copy has the WAL up to here. pg_basebackup reports this only at its end.
     pub wal_end: Option<Lsn>,
 }
 
@@ -87,8 +87,8 @@ pub enum CloneError {
     Settings(#[from] SettingsError),
     #[error(transparent)]
     Tool(#[from] ToolError),
-    #[error("the removal of an earlier copy ended unexpectedly: {0}")]
-    Removal(#[from] tokio::task::JoinError),
+    #[error("the work on the files of a copy ended unexpectedly: {0}")]
+    Thread(#[from] tokio::task::JoinError),
     #[error(transparent)]
     Swap(#[from] SwapError),
     #[error(
@@ -156,12 +156,20 @@ impl Destination {
 
     /// Removes an earlier or a failed copy, which can be large.
     pub async fn clear(&self) -> Result<(), CloneError> {
+        let to = self.clone();
+        Ok(howdah_os::spawn_blocking(move || to.remove_stages()).await??)
+    }
+
+    /// Like [`Self::clear`], in the calling thread.
+    pub fn remove_stages(&self) -> Result<(), FileError> {
         // The earlier copy can have other tablespaces.
         let linked = tablespace_links(&self.new_data())?.into_iter().map(|(_, dir)| dir);
         let linked = linked.filter(|dir| Place::of_staged_tablespace(dir, Stage::New).is_some());
-        let dirs: Vec<PathBuf> = linked.chain(self.dirs()).collect();
-        let remove = move || dirs.iter().try_for_each(|dir| crate::data::layout::remove_stage(dir));
-        Ok(howdah_os::spawn_blocking(remove).await??)
+        linked.chain(self.dirs()).try_for_each(|dir| layout::remove_stage(&dir))
+    }
+
+    pub fn put_tokens(&self) -> Result<Tokens, FileError> {
+        Tokens::put(&self.tablespaces, self.major)
     }
 
     /// Marks the copy as unfinished, and removes an earlier one.
@@ -230,13 +238,14 @@ pub async fn base_backup(
         .arg("--wal-method=stream")
         .arg("--checkpoint=fast")
         .arg("--no-password")
+        .arg("--no-sync")
         .arg("--progress")
         .arg("--verbose");
     tool = args.iter().fold(tool, Tool::arg);
     if let Some(passfile) = &source.passfile {
         tool = tool.env("PGPASSFILE", passfile);
     }
-    let tokens = Tokens::put(&to.tablespaces, install.major)?;
+    let tokens = to.put_tokens()?;
     let limit = tokio::sync::watch::Sender::new(PREPARATION_IDLE_LIMIT);
     let mut last = None;
     let mut wal_end = None;
@@ -254,22 +263,23 @@ pub async fn base_backup(
             None => {
                 tracing::debug!(line, "pg_basebackup");
                 wal_end = wal_end.or_else(|| line.split_once("log end point: ")?.1.parse().ok());
-                // Until this line, the source can still report damaged pages.
-                if let Some(last) = last.filter(|_| line.contains("syncing data to disk")) {
-                    progress(Progress { wal_end, ..last });
-                }
             }
         })
         .await?;
     tokens.check_not_copied()?;
     // These are the logs of the source.
     files::remove_tree(&to.new_data().join("log"))?;
+    if let Some(last) = last {
+        progress(Progress { wal_end, ..last });
+    }
+    let new = to.new_data();
+    howdah_os::spawn_blocking(move || layout::sync_data(&new)).await??;
     to.end()
 }
 
 /// Files that exist in this member's tablespaces during a copy. If the copy contains one, the source uses the same
 /// directory, for example because both run on one machine, and replacing it would destroy the source's data.
-struct Tokens(Vec<(Place, PathBuf)>);
+pub struct Tokens(Vec<(Place, PathBuf)>);
 
 impl Tokens {
     fn put(tablespaces: &[Place], major: u32) -> Result<Self, FileError> {
@@ -285,7 +295,7 @@ impl Tokens {
         Ok(tokens)
     }
 
-    fn check_not_copied(self) -> Result<(), CloneError> {
+    pub fn check_not_copied(self) -> Result<(), CloneError> {
         for (place, path) in &self.0 {
             if files::exists(&place.stage(Stage::New).join(path))? {
                 return Err(CloneError::SharedTablespace(place.dir.clone()));

@@ -24,7 +24,7 @@ use crate::conf::prepare::{PrepareError, Prepared, prepare};
 use crate::conf::settings::{Dynamic, PgSettings, SettingsError, tls};
 use crate::data::control::ControlData;
 use crate::data::datadir::Marker;
-use crate::data::signals;
+use crate::data::{layout, signals};
 use crate::files::{self, FileError};
 use crate::install::Install;
 use crate::session::{self, Session, SessionError, get};
@@ -55,6 +55,8 @@ pub enum RewindError {
     Tool(#[from] ToolError),
     #[error(transparent)]
     Prepare(#[from] PrepareError),
+    #[error(transparent)]
+    Thread(#[from] tokio::task::JoinError),
 }
 
 /// State of a rewind source.
@@ -166,6 +168,13 @@ pub async fn check_source(
     })
 }
 
+/// The bytes in the source's `pg_wal` and in its log. pg_rewind fetches them, although the target needs few of them.
+pub async fn surplus_bytes(source: &Session) -> Result<u64, SessionError> {
+    let sql = "SELECT coalesce(sum((pg_stat_file(dir || '/' || name, true)).size), 0)
+        FROM unnest(ARRAY['pg_wal', 'log']) dir, pg_ls_dir(dir, true, false) name";
+    source.row(sql).await?.value(0, "the size of pg_wal")
+}
+
 /// The name of a tablespace whose files the server does not have. A rewind or a copy from it would delete them here.
 pub async fn missing_tablespace(source: &Session) -> Result<Option<String>, SessionError> {
     let sql = "SELECT spcname::text FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global') AND NOT EXISTS (
@@ -194,6 +203,7 @@ pub async fn run_rewind(
         .path_arg("--target-pgdata", data_dir)
         .arg(format!("--source-server={}", source.conninfo(Some(database))?))
         .arg("--no-ensure-shutdown")
+        .arg("--no-sync")
         .arg("--progress");
     if let Some(passfile) = &source.passfile {
         tool = tool.env("PGPASSFILE", passfile);
@@ -218,7 +228,9 @@ pub async fn run_rewind(
         original.map(rewind_timeline::Original::put_back).transpose()?;
         Marker::Rewinding.clear(data_dir)?;
     }
-    Ok(result.map(drop)?)
+    result?;
+    let data_dir = data_dir.to_owned();
+    Ok(howdah_os::spawn_blocking(move || layout::sync_data(&data_dir)).await??)
 }
 
 /// After a successful pg_rewind, which copied the source's files: writes `standby.signal` and this

@@ -16,7 +16,7 @@ use crate::install;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Marker {
-    /// A rewind was started and is not finished, or recovery needs WAL that the leader no longer
+    /// A rewind was started and is not finished, a copy is taking the files, or recovery needs WAL that the leader no longer
     /// has. The directory may be inconsistent: it must never be started, only replaced by a copy.
     Rewinding,
     /// New data is being written to its stage; the present data is unchanged.

@@ -11,7 +11,7 @@ use howdah_core::Lsn;
 use super::layout::{entries, version_dirs};
 use crate::files::{FileError, IoContext as _};
 
-pub const PAGE_BYTES: u32 = 8192;
+pub const PAGE_BYTES: u32 = super::page::PAGE_BYTES as u32;
 /// The beginning of a page: the position of its last change, its checksum, flags, and the limits of its free space.
 pub type Header = [u8; 16];
 /// The pages of a GiST index have this position while it is built.
@@ -77,9 +77,8 @@ pub fn pages_where(
 /// Whether the page with this header has contents, and was last changed before this position. Each copy of the data that has
 /// written its changes up to there must have the same page.
 pub fn was_written_before(header: &[u8], position: Lsn) -> bool {
-    let half = |at: usize| Some(u64::from(u32::from_ne_bytes(*header.get(at..)?.first_chunk()?)));
-    let changed = half(0).zip(half(4)).map(|(high, low)| Lsn(high << 32 | low));
-    changed.is_some_and(|changed| NOT_LOGGED_YET < changed && changed <= position)
+    let changed = super::page::lsn(header);
+    NOT_LOGGED_YET < changed && changed <= position
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::io::{self, BufReader, BufWriter, Read as _, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
+use super::page::{SEGMENT_BYTES, has_right_checksum, set_checksum};
 use crate::files::{FileError, IoContext as _};
 
 /// The last two bytes of each page.
@@ -15,18 +16,7 @@ const PAGE_ID: u16 = 0xFF81;
 /// The end of a page has the number of its last split, its right link, flags and [`PAGE_ID`].
 const SPECIAL_BYTES: usize = 16;
 const POSITION_BYTES: usize = 8;
-const CHECKSUM_AT: usize = 8;
-const SEGMENT_BYTES: u64 = 1 << 30;
 const SYNC_BYTES: u64 = 64 << 20;
-
-/// The first values of the 32 sums in PostgreSQL's checksum of a page.
-const SEEDS: [u32; 32] = [
-    0x5B1F36E9, 0xB8525960, 0x02AB50AA, 0x1DE66D2A, 0x79FF467A, 0x9BB9F8A3, 0x217E7CD2, 0x83E13D2C,
-    0xF8D4474F, 0xE39EB970, 0x42C6AE16, 0x993216FA, 0x7B093B5D, 0x98DAFF3C, 0xF718902A, 0x0B1C9CDB,
-    0xE58F764B, 0x187636BC, 0x5D7B3BB1, 0xE73DE7DE, 0x92BEC979, 0xCCA6C0B2, 0x304A0979, 0x85AA43D4,
-    0x783125BB, 0x6CA8EAA2, 0xE407EAC6, 0x4B5CFC3E, 0x9FBF8C76, 0x15CA20BE, 0xF2CA9FD3, 0x959BD756,
-];
-const PRIME: u32 = 16_777_619;
 
 /// The size of a page, if this initial fork is that of a GiST index, which is one page.
 pub(super) fn page_bytes(initial: &Path) -> Result<Option<usize>, FileError> {
@@ -77,9 +67,8 @@ fn renumber(page: &mut [u8], block: Option<u32>) -> io::Result<()> {
     if !page.ends_with(&PAGE_ID.to_ne_bytes()) {
         return Ok(());
     }
-    let stored = [page[CHECKSUM_AT], page[CHECKSUM_AT + 1]];
     // A new checksum must not hide damage.
-    if let Some(block) = block.filter(|block| set_checksum(page, *block) != stored) {
+    if let Some(block) = block.filter(|block| !has_right_checksum(page, *block)) {
         return Err(io::Error::other(format!("page {block} of this index is damaged; rebuild it")));
     }
     // A position is stored as its upper and its lower half.
@@ -91,22 +80,6 @@ fn renumber(page: &mut [u8], block: Option<u32>) -> io::Result<()> {
         set_checksum(page, block);
     }
     Ok(())
-}
-
-fn set_checksum(page: &mut [u8], block: u32) -> [u8; 2] {
-    page[CHECKSUM_AT..CHECKSUM_AT + 2].fill(0);
-    let mut sums = SEEDS;
-    // Two rounds of zeros follow the page.
-    let words =
-        page.as_chunks().0.iter().map(|word| u32::from_ne_bytes(*word)).chain([0; 2 * SEEDS.len()]);
-    for (index, word) in words.enumerate() {
-        let mixed = sums[index % SEEDS.len()] ^ word;
-        sums[index % SEEDS.len()] = mixed.wrapping_mul(PRIME) ^ (mixed >> 17);
-    }
-    let folded = sums.into_iter().fold(block, |all, sum| all ^ sum);
-    let checksum = ((folded % 65_535 + 1) as u16).to_ne_bytes();
-    page[CHECKSUM_AT..CHECKSUM_AT + 2].copy_from_slice(&checksum);
-    checksum
 }
 
 #[cfg(test)]

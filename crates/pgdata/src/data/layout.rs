@@ -3,12 +3,14 @@
 //! The data directory and `pg_wal` can be symbolic links or mount points, and tablespaces have directories of their
 //! own. Each of these is a [`Place`]. New data is written to the volume of its place, so that renames can put it in use.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, TMPFS_MAGIC, statfs};
-use nix::unistd::{AccessFlags, access};
+use nix::unistd::{AccessFlags, access, syncfs};
 
 use crate::data::SideFile;
 use crate::data::mounts::is_mount_point;
@@ -56,7 +58,7 @@ impl Stage {
     }
 
     /// Whether `path` is this stage of some place.
-    pub(crate) fn is_at(self, path: &Path) -> bool {
+    pub fn is_at(self, path: &Path) -> bool {
         path.as_os_str().as_encoded_bytes().ends_with(self.file().suffix().as_bytes())
     }
 }
@@ -173,6 +175,43 @@ pub fn supports_syncfs(data_dir: &Path) -> bool {
     let known = [EXT4_SUPER_MAGIC, XFS, BTRFS_SUPER_MAGIC];
     let mut dirs = tablespaces.chain([data_dir.to_owned(), data_dir.join("pg_wal")]);
     dirs.all(|dir| statfs(&dir).is_ok_and(|stat| known.contains(&stat.filesystem_type())))
+}
+
+/// Makes all files of a data directory durable, with its WAL and its tablespaces. If possible, each volume is flushed once.
+pub fn sync_data(data_dir: &Path) -> Result<(), FileError> {
+    let links = tablespace_links(data_dir)?.into_iter().map(|(link, _)| link);
+    let wal = Some(data_dir.join("pg_wal")).filter(|wal| wal.exists());
+    let dirs = links.chain(wal).chain([data_dir.to_owned()]).filter(|dir| dir.exists());
+    let has_syncfs = supports_syncfs(data_dir);
+    let mut flushed = BTreeSet::new();
+    for dir in dirs {
+        let opened = fs::File::open(&dir).context("open", &dir)?;
+        if !has_syncfs {
+            sync_tree(&dir)?;
+        } else if flushed.insert(opened.metadata().context("read", &dir)?.dev()) {
+            syncfs(&opened).map_err(io::Error::from).context("flush the volume of", &dir)?;
+        }
+    }
+    Ok(())
+}
+
+/// Follows no link, and omits the stages of a copy.
+fn sync_tree(dir: &Path) -> Result<(), FileError> {
+    let is_other = |path: &PathBuf| {
+        path.is_symlink() || path.ends_with(WORK_DIR) || path.ends_with("lost+found")
+    };
+    for path in entries(dir)?.into_iter().filter(|path| !is_other(path)) {
+        if path.is_dir() {
+            sync_tree(&path)?;
+        } else if path.is_file() {
+            match fs::File::open(&path) {
+                // PostgreSQL ignores a file that it cannot read, too.
+                Err(why) if why.kind() == io::ErrorKind::PermissionDenied => {}
+                opened => opened.and_then(|file| file.sync_all()).context("flush", &path)?,
+            }
+        }
+    }
+    files::sync_dir(dir)
 }
 
 /// The free bytes on the volumes of these directories, which need not exist yet. `None` if a file system may hold more than it

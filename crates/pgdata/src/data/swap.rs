@@ -15,7 +15,7 @@ use crate::data::layout::{
     Layout, Place, Stage, WORK_DIR, entries, is_volume, remove_stage, tablespace_links,
     version_dirs,
 };
-use crate::data::signals;
+use crate::data::{kept_pages, signals};
 use crate::files::{self, FileError, IoContext as _};
 use crate::install;
 
@@ -42,6 +42,11 @@ enum Step {
         path: PathBuf,
         target: PathBuf,
     },
+    /// See [`kept_pages::move_into_new`]. It precedes the other steps.
+    MovePages {
+        present: PathBuf,
+        new: PathBuf,
+    },
 }
 
 fn plan_file(data_dir: &Path) -> PathBuf {
@@ -63,6 +68,12 @@ fn check_complete(data_dir: &Path, new: &Path) -> Result<(), SwapError> {
         return Err(SwapError::Incomplete {
             path: new.to_owned(),
             why: "the copy was not finished",
+        });
+    }
+    if kept_pages::are_lost(data_dir, new)? {
+        return Err(SwapError::Incomplete {
+            path: new.to_owned(),
+            why: "it needs pages of the present data, which has changed",
         });
     }
     check_files(new)
@@ -97,16 +108,23 @@ pub fn exchange(data_dir: &Path, from: Stage, old: Stage) -> Result<(), SwapErro
 
 fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
     let layout = Layout::of(data_dir)?;
-    check_complete(data_dir, &layout.data.stage(Stage::New))?;
+    let new = layout.data.stage(Stage::New);
+    check_complete(data_dir, &new)?;
+    if keep_old {
+        kept_pages::copy_into_new(data_dir, &new)?;
+    }
+    let takes_pages = kept_pages::are_needed(&new)?;
     let is_empty = matches!(datadir::inspect(data_dir)?, DataDir::Missing | DataDir::Empty);
     // If replaced data exists, the present data is a copy that has never streamed, and is worth less.
     let has_older = files::exists(&layout.data.stage(Stage::Replaced).join("PG_VERSION"))?;
     let stage = match (is_empty, keep_old, has_older) {
         (false, true, _) => Stage::Diverged,
-        (false, false, false) => Stage::Replaced,
+        (false, false, false) if !takes_pages => Stage::Replaced,
         _ => Stage::Removed,
     };
-    save_plan(data_dir, &plan(&layout, Stage::New, stage)?)
+    let first = takes_pages.then(|| Step::MovePages { present: data_dir.to_owned(), new });
+    let steps = first.into_iter().chain(plan(&layout, Stage::New, stage)?);
+    save_plan(data_dir, &Vec::from_iter(steps))
 }
 
 /// Makes room in `stage`, and returns the steps that move the present data there, and the data in `from` to its place.
@@ -267,6 +285,13 @@ pub fn has_plan(data_dir: &Path) -> Result<bool, FileError> {
 pub fn finish(data_dir: &Path) -> Result<(), SwapError> {
     let path = plan_file(data_dir);
     let Some(steps) = read_plan(data_dir)? else { return swap_in(data_dir, false) };
+    // An operator has removed or replaced the data since a crash. The copy must be made again.
+    if let Some(Step::MovePages { present, new }) = steps.first()
+        && kept_pages::are_lost(present, new)?
+    {
+        Marker::Cloning.set(data_dir)?;
+        return Ok(files::remove_durably(&path).map(drop)?);
+    }
     let mut changed = BTreeSet::new();
     for step in &steps {
         let (first, second) = step.take()?;
@@ -280,7 +305,7 @@ pub fn finish(data_dir: &Path) -> Result<(), SwapError> {
     // The keeper's old data is the destination of one exchange, and the source of another.
     let sources = steps.iter().filter_map(|step| match step {
         Step::Rename { from, .. } => from.parent(),
-        Step::Link { .. } => None,
+        Step::Link { .. } | Step::MovePages { .. } => None,
     });
     for stage in sources.collect::<BTreeSet<_>>().into_iter().filter(|dir| {
         [Stage::New, Stage::Upgraded, Stage::Previous].iter().any(|stage| stage.is_at(dir))
@@ -312,6 +337,10 @@ impl Step {
                     std::os::unix::fs::symlink(target, path).context("create the link", path)?;
                 }
                 Ok((path, path))
+            }
+            Self::MovePages { present, new } => {
+                kept_pages::move_into_new(present, new)?;
+                Ok((new, new))
             }
         }
     }

@@ -64,7 +64,7 @@ pub struct Needed {
 impl Needed {
     /// The timeline whose file of this segment recovery needs. If a timeline begins inside a segment, its file contains
     /// the WAL before the fork point, too.
-    fn timeline_of(&self, segment: u64) -> Timeline {
+    pub fn timeline_of(&self, segment: u64) -> Timeline {
         let continues_past =
             |entry: &&HistoryEntry| segment < entry.end.0 / self.segment_size.max(1);
         self.history.iter().find(continues_past).map_or(self.to.timeline, |entry| entry.timeline)

@@ -1,6 +1,7 @@
 //! Replaces a member's data with a copy of another member's. The present data is unchanged until the copy is complete.
 
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use howdah_core::member::host::Answer;
@@ -19,7 +20,7 @@ use howdah_pgdata::wal::kept_wal;
 use tokio::sync::watch;
 
 use super::rebuild::{link_wal_dir, require_tablespaces, rewind_source, save_diverged_before_copy};
-use super::until_epoch_ends;
+use super::{copy_pages, until_epoch_ends};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 
@@ -66,12 +67,17 @@ pub async fn copy(
     {
         tracing::debug!(%why, "cannot find out whether the leader has this member's slot");
     }
+    let whose = if is_leader { "the leader's" } else { "a standby's" };
+    tracing::info!(%source, "copying {whose} data");
+    if let Some(answer) =
+        Box::pin(copy_pages::copy(postgres, (source, epoch), &to, wal_saved)).await?
+    {
+        return Ok(answer);
+    }
     if lack_of_room(&to, 0, leader.estimated_bytes).is_some() && announced_size(postgres).is_none()
     {
         Box::pin(measure(postgres, &from, &to, epoch)).await?;
     }
-    let whose = if is_leader { "the leader's" } else { "a standby's" };
-    tracing::info!(%source, "copying {whose} data");
     Ok(match transfer(postgres, (&from, slot, epoch), &to, system).await? {
         Answer::Copied { .. } => Answer::Copied { wal_saved },
         broken => broken,
@@ -98,7 +104,7 @@ async fn measure(
 }
 
 /// The size of a recent copy that was too large.
-fn announced_size(postgres: &LocalPostgres) -> Option<u64> {
+pub(super) fn announced_size(postgres: &LocalPostgres) -> Option<u64> {
     let (bytes, at) = (*postgres.data.announced_size.borrow())?;
     (at.elapsed() < SIZE_VALID).then_some(bytes)
 }
@@ -124,17 +130,13 @@ pub(crate) async fn transfer(
     );
     let copying = clone::base_backup(postgres.install(), to, from, &args, |progress| {
         reported.send_replace(Some(progress));
-        postgres.data.copied_to.send_replace(progress.wal_end.map(|end| (epoch, end)));
-        let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
-        postgres.data.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
+        show_progress(postgres, epoch, progress);
     });
     let why = tokio::select! {
         result = copying => match result {
-            Ok(()) => match ControlData::read(postgres.install(), &to.new_data()).await {
-                Ok(control) if Some(control.system_identifier) == system => return Ok(Answer::Copied { wal_saved: false }),
-                // This member has not applied a major upgrade yet.
-                Ok(_) => RequestError::Failed(format!("{} has another system identifier than the cluster", from.host)),
-                Err(why) => why.into(),
+            Ok(()) => match check_system(postgres, to, system).await {
+                Ok(()) => return Ok(Answer::Copied { wal_saved: false }),
+                Err(why) => why,
             },
             Err(why) => why.into(),
         },
@@ -153,6 +155,26 @@ pub(crate) async fn transfer(
     }
 }
 
+pub(super) fn show_progress(postgres: &LocalPostgres, epoch: Epoch, progress: Progress) {
+    postgres.data.copied_to.send_replace(progress.wal_end.map(|end| (epoch, end)));
+    let percent = progress.bytes.saturating_mul(100) / progress.total.max(1);
+    postgres.data.set_progress(u32::try_from(percent.min(100)).unwrap_or(100), progress.bytes);
+}
+
+/// Fails if this member has not applied a major upgrade yet.
+pub(super) async fn check_system(
+    postgres: &LocalPostgres,
+    to: &Destination,
+    system: Option<u64>,
+) -> Result<(), RequestError> {
+    let control = ControlData::read(postgres.install(), &to.new_data()).await?;
+    if Some(control.system_identifier) != system {
+        let why = "the source of the copy has another system identifier than the cluster";
+        return Err(RequestError::Failed(why.to_owned()));
+    }
+    Ok(())
+}
+
 /// Compares the free space with the size that the source announces at the beginning of a copy.
 async fn until_room_lacks(
     postgres: &LocalPostgres,
@@ -165,15 +187,17 @@ async fn until_room_lacks(
     Some(why)
 }
 
-fn lack_of_room(to: &Destination, copied: u64, total: u64) -> Option<RequestError> {
+pub(super) fn lack_of_room(to: &Destination, copied: u64, total: u64) -> Option<RequestError> {
     let room = layout::room_in(to.dirs())?.saturating_add(copied);
-    (room < total).then(|| {
-        RequestError::Failed(format!(
-            "the copy needs {} of space beside the present data, but only {} are free; enlarge the volume, and run `howdah reinit`",
-            size(total),
-            size(room)
-        ))
-    })
+    (room < total).then(|| no_room(total, room))
+}
+
+pub(super) fn no_room(needed_bytes: u64, free_bytes: u64) -> RequestError {
+    RequestError::Failed(format!(
+        "the copy needs {} of space beside the present data, but only {} are free; enlarge the volume, and run `howdah reinit`",
+        size(needed_bytes),
+        size(free_bytes)
+    ))
 }
 
 #[derive(Default)]
@@ -234,8 +258,8 @@ pub async fn until_nearly_full(dirs: Vec<PathBuf>) -> RequestError {
     }
 }
 
-/// Replaces the data by the complete copy. The old data is kept until this member streams or, with `keep_old`, until an
-/// operator deletes it.
+/// Replaces the data by the complete copy. With `keep_old`, the old data is kept until an operator deletes it. Otherwise the
+/// copy takes its pages or, if it needs none, the old data is kept until this member streams.
 pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
     postgres.diagnosis.forget_damage();
@@ -247,12 +271,14 @@ pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), Re
     Ok(howdah_os::spawn_blocking(move || swap::swap_in(&data_dir, keep_old)).await??)
 }
 
-/// Removes the data that a copy has replaced, if any. Called whenever this member begins to stream.
+/// Removes the data that a copy has replaced, and an interrupted copy. Called whenever this member begins to stream.
 pub async fn remove_old_data(postgres: &LocalPostgres) -> Result<(), RequestError> {
     postgres.data.copied_to.send_replace(None);
+    postgres.data.prefers_backup.store(false, Ordering::Relaxed);
     let data_dir = postgres.data_dir();
     let remove = move || {
         kept_wal::remove_links(&data_dir)?;
+        howdah_transfer::copy::remove_interrupted(&data_dir)?;
         swap::remove_replaced(&data_dir)
     };
     Ok(howdah_os::spawn_blocking(remove).await??)

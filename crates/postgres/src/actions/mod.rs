@@ -9,6 +9,7 @@ mod block_clients;
 pub mod checkpoint;
 pub mod compare_wal;
 pub mod copy;
+pub mod copy_pages;
 pub mod end_sessions;
 pub mod fetch_wal;
 pub mod follow;

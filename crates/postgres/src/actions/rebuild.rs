@@ -26,7 +26,7 @@ use howdah_pgdata::wal::kept_wal::{self, KeptWal};
 use howdah_pgdata::wal::saved_wal::{self, Save, save_divergent_wal};
 
 use super::start::{self, isolation};
-use super::{rewind_room, stop, until_epoch_ends};
+use super::{copy_pages, rewind_room, stop, until_epoch_ends};
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 use crate::local::start::{StartAs, StartOptions};
@@ -115,6 +115,10 @@ pub async fn prepare_rewind(
         let why =
             format!("the data needs WAL up to {end}, which is not part of the cluster's history");
         return Ok(Answer::RepairFailed(RepairFailure::NeedsLostWal, Diagnostic(why)));
+    }
+    // This precedes the replay, after which the data no longer shows that it was a primary's.
+    if let Some(why) = Box::pin(copy_pages::beats_rewind(postgres, source)).await {
+        return Ok(Answer::RepairFailed(RepairFailure::CopyIsSmaller, Diagnostic(why)));
     }
     stop_cleanly(postgres).await.map_err(|why| rewind_room::blame_full_volume(postgres, why))?;
     let control = ControlData::read(postgres.install(), &postgres.data_dir()).await?;
@@ -287,7 +291,7 @@ pub async fn save_diverged_before_copy(
 
 /// The control file, the fork point and the disk end, if the data has WAL that is not part of the
 /// cluster's history.
-async fn find_diverged(
+pub(super) async fn find_diverged(
     postgres: &LocalPostgres,
 ) -> Result<Option<(ControlData, Position, Position)>, RequestError> {
     if matches!(datadir::inspect(&postgres.data_dir())?, DataDir::Missing | DataDir::Empty) {

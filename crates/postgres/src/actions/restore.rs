@@ -48,7 +48,7 @@ pub(super) async fn bootstrap(
         after_restore::adjust(install, dir, &RunningDrops::default()).await?;
         after_restore::disable_jobs(install, dir).await?;
         files::write_atomic(&dir.join(NEW_DATA), b"", 0o600)?;
-        restored::complete(install, dir).await
+        restored::complete(dir).await
     };
     discard_if_failed(postgres, create.await).await?;
     Ok(Marker::Restoring.clear(dir)?)
@@ -133,5 +133,5 @@ async fn create_standby(
     prepare(dir)?;
     after_restore::leave_out_unusable(install, dir).await?;
     restored::make_consistent(install, dir, postgres.configuration.restore_command()).await?;
-    restored::complete(install, dir).await
+    restored::complete(dir).await
 }

@@ -48,6 +48,8 @@ pub struct ServerStatistics {
     pub deadlocks: u64,
     pub temp_bytes: u64,
     pub rows_returned: u64,
+    /// By sessions, from outside `shared_buffers`.
+    pub blocks_read: u64,
     pub xid_age: u64,
     pub multixact_age: u64,
     /// Of `archive_command`.

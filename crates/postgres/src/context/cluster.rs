@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use howdah_core::{ClusterState, Lsn, MemberName};
+use howdah_transfer::Incoming;
+use tokio::sync::mpsc;
 
 /// How PostgreSQL reaches Howdah's own archive. It is empty if `backup` is not configured.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +28,7 @@ pub trait Cluster: Send + Sync {
     fn oldest_wal(&self, member: &MemberName) -> Option<Lsn>;
     /// The end of the WAL of another member, if it streams in the present epoch.
     fn streamed_to(&self, member: &MemberName) -> Option<Lsn>;
-    /// The end of the WAL in a complete copy that another member has received in the present epoch.
+    /// The end of the WAL in a copy that another member has received in the present epoch.
     fn copied_to(&self, member: &MemberName) -> Option<Lsn>;
     /// The positions of the slots of another member, a primary or a standby leader; `None` if unknown.
     fn slot_positions(&self, member: &MemberName) -> Option<BTreeMap<String, Lsn>>;
@@ -34,6 +36,9 @@ pub trait Cluster: Send + Sync {
     fn has_run_out_of_slots(&self, member: &MemberName) -> bool;
     /// The slots of another member, a primary, that standbys can copy; `None` if unknown.
     fn copied_slots(&self, member: &MemberName) -> Option<BTreeSet<String>>;
+    /// Sends the requests of a copy to another member's agent, and returns its answers.
+    fn copy_from(&self, member: &MemberName, requests: mpsc::Receiver<Vec<u8>>) -> Incoming;
+
     /// Proposes the command in the background.
     fn record_slot(&self, command: howdah_core::cluster::command::Command);
     /// Records as an event why PostgreSQL is about to be killed.

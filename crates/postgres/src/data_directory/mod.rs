@@ -9,7 +9,7 @@ pub mod stand_in;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use howdah_core::member::Identity;
@@ -121,6 +121,10 @@ pub struct DataDirectory {
     pub(crate) announced_size: watch::Sender<Option<(u64, Instant)>>,
     /// The last inspection has read all WAL up to this position.
     pub(super) inspected_to: watch::Sender<Option<Lsn>>,
+    /// In a row, so many sources have not begun a copy.
+    pub(crate) refused_copies: AtomicU32,
+    /// The last copy has failed in a way that a restore of a backup may avoid.
+    pub(crate) prefers_backup: AtomicBool,
     /// See `MemberFacts::copied_to`.
     pub copied_to: watch::Sender<Option<(Epoch, Lsn)>>,
 }
@@ -140,6 +144,8 @@ impl DataDirectory {
             progress,
             idle_rewind,
             copied_to,
+            refused_copies: AtomicU32::new(0),
+            prefers_backup: AtomicBool::new(false),
             inspected_to,
             announced_size,
         })

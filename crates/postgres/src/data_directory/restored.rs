@@ -11,7 +11,7 @@ use howdah_pgdata::conf::file::ConfFile;
 use howdah_pgdata::conf::settings::RECOVERY_TARGETS;
 use howdah_pgdata::data::control::{ClusterControlState, ControlData};
 use howdah_pgdata::data::datadir::{self, DataDir, Marker};
-use howdah_pgdata::data::layout::{Layout, Stage, WORK_DIR, entries, is_volume};
+use howdah_pgdata::data::layout::{self, Layout, Stage, WORK_DIR, entries, is_volume};
 use howdah_pgdata::data::signals;
 use howdah_pgdata::files::{self, FileError, IoContext as _};
 use howdah_pgdata::hooks::Method;
@@ -224,11 +224,11 @@ fn without_recovery_parameters<'a>(
 }
 
 /// Makes the data that of a standby, and durable.
-pub async fn complete(install: &Install, data_dir: &Path) -> Result<(), RequestError> {
+pub async fn complete(data_dir: &Path) -> Result<(), RequestError> {
     files::remove_if_there(&data_dir.join("recovery.signal"))?;
     signals::write_standby_signal(data_dir)?;
-    install.tool("initdb").arg("--sync-only").arg(data_dir).run(|_| ()).await?;
-    Ok(())
+    let data_dir = data_dir.to_owned();
+    Ok(howdah_os::spawn_blocking(move || layout::sync_data(&data_dir)).await??)
 }
 
 /// Empties the data directory if a command has not completed it. After a crash, an operator may have put other data

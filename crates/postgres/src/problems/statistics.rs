@@ -26,7 +26,7 @@ const ACTIVITY: &str = "SELECT count(*) FILTER (WHERE state IS NULL OR state NOT
   greatest(extract(epoch FROM now() - min(xact_start)) * 1000, 0)::int8
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND application_name <> 'howdah'";
 
-const TOTALS: &str = "SELECT sum(xact_commit), sum(xact_rollback), sum(deadlocks), sum(temp_bytes), sum(tup_returned),
+const TOTALS: &str = "SELECT sum(xact_commit), sum(xact_rollback), sum(deadlocks), sum(temp_bytes), sum(tup_returned), sum(blks_read),
   coalesce(sum(checksum_failures), 0), count(*) FILTER (WHERE checksum_last_failure > now() - interval '1 min')
 FROM pg_stat_database";
 const AGES: &str = "SELECT greatest(max(age(datfrozenxid)), 0), greatest(max(mxid_age(datminmxid)), 0) FROM pg_database";
@@ -143,6 +143,7 @@ async fn read(postgres: &LocalPostgres) -> Result<(ServerStatistics, WallTime), 
         it.deadlocks,
         it.temp_bytes,
         it.rows_returned,
+        it.blocks_read,
         it.checksum_failures,
         it.databases_with_new_failure,
     ] = numbers(totals)?;

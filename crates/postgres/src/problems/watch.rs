@@ -231,6 +231,12 @@ async fn check(postgres: &LocalPostgres, memory: &mut Memory) {
         .context
         .problems
         .set(Detector::UnguardedServer, unguarded.then_some(Problem::UnguardedServer));
+    if primary {
+        let data_dir = postgres.data_dir();
+        let removed =
+            howdah_os::spawn_blocking(move || howdah_transfer::copy::remove_interrupted(&data_dir));
+        postgres.checks.outcomes.note("for an interrupted copy", removed.await.unwrap_or(Ok(())));
+    }
     let oldest = if postgres.context.is_first_upstream(!primary) {
         crate::data_directory::oldest_wal::oldest_wal(&postgres.data, postgres.data_dir()).await
     } else {

@@ -10,7 +10,7 @@ use howdah_core::Lsn;
 use super::detail::{RelationFile, effects};
 use super::record::HEADER;
 
-const XLOG: u8 = 0;
+pub(super) const XLOG: u8 = 0;
 pub(super) const TRANSACTION: u8 = 1;
 pub(super) const DATABASE: u8 = 4;
 const TABLESPACE: u8 = 5;

@@ -1,12 +1,13 @@
 //! What a record says about single tables and databases. The layouts are those of PostgreSQL's `xact.h`, `sinval.h`,
 //! `storage_xlog.h` and `dbcommands_xlog.h`.
 
-use super::decode::{Bytes, DATABASE, GLOBAL, HEAP, TRANSACTION, first_block};
+use super::decode::{Bytes, DATABASE, GLOBAL, HEAP, TRANSACTION, XLOG, first_block};
 use super::record::HEADER;
 use crate::versions;
 
 const STORAGE: u8 = 2;
 const HEAP2: u8 = 9;
+const IMAGE_FOR_HINT: u8 = 0xA0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RelationFile {
@@ -43,6 +44,10 @@ pub enum Detail {
     InsertedRows(RelationFile),
     CreatedFile(RelationFile),
     DroppedDatabase(u32),
+    /// The replay copies the files of this database, as they are at that moment.
+    CopiedDatabase(u32),
+    /// Any other change of a page of this database, except for hints.
+    ChangedPage(u32),
     /// A row of a shared catalog is changed in place. These bytes contain it, alone or with its page.
     OverwrittenRow(Vec<u8>),
 }
@@ -61,7 +66,7 @@ pub(super) fn detail(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<D
             (RelationFile { tablespace: GLOBAL, .. }, false) => {
                 Detail::OverwrittenRow(data.to_vec())
             }
-            _ => return None,
+            (file, _) => Detail::ChangedPage(file.database),
         },
         (STORAGE, 0x10) => {
             let file = rest.skip_to_main_data()?.file()?;
@@ -71,8 +76,23 @@ pub(super) fn detail(header: &[u8; HEADER], data: &[u8], major: u32) -> Option<D
         (DATABASE, _) if info == versions::drop_database_record(major) => {
             Detail::DroppedDatabase(rest.skip_to_main_data()?.u32()?)
         }
-        _ => return None,
+        (DATABASE, 0x00) => Detail::CopiedDatabase(rest.skip_to_main_data()?.skip(8)?.u32()?),
+        (XLOG, _) if info == IMAGE_FOR_HINT => return None,
+        _ => Detail::ChangedPage(first_block(rest, major)?.0.database),
     })
+}
+
+impl Detail {
+    /// The database whose files the record changes, if that is known.
+    pub fn changed_database(&self) -> Option<u32> {
+        match self {
+            Self::ChangedRow(file) | Self::InsertedRows(file) | Self::CreatedFile(file) => {
+                Some(file.database)
+            }
+            Self::DroppedDatabase(database) | Self::ChangedPage(database) => Some(*database),
+            Self::Commit(_) | Self::CopiedDatabase(_) | Self::OverwrittenRow(_) => None,
+        }
+    }
 }
 
 /// `rest` begins with the flags that say which lists follow.

@@ -1,0 +1,88 @@
+use howdah_core::Timeline;
+
+use super::*;
+
+const OLD: u32 = 0x0200_0000;
+const REDO: Lsn = Lsn(0x0300_0000);
+const FORK: Lsn = Lsn(0x0400_0000);
+
+/// A page with a right checksum for block 7. `filling` stands for hint bits.
+fn page(lsn: u32, flags: u16, filling: u8) -> [u8; PAGE_BYTES] {
+    let mut page = [filling; PAGE_BYTES];
+    page[..8].copy_from_slice([0_u32.to_ne_bytes(), lsn.to_ne_bytes()].as_flattened());
+    page[10..12].copy_from_slice(&flags.to_ne_bytes());
+    page::set_checksum(&mut page, 7);
+    page
+}
+
+fn is_kept(own: &[u8; PAGE_BYTES], limit: Option<Lsn>, of_source: &[u8; PAGE_BYTES]) -> bool {
+    Offer::of(own, 7, limit, 5).is_some_and(|offer| offer.replaces(of_source, 5))
+}
+
+#[test]
+fn a_page_that_differs_is_kept_only_if_each_condition_holds() {
+    let (own, of_source) = (page(OLD, 0, 1), page(OLD, 0, 2));
+    assert!(is_kept(&own, Some(REDO), &of_source));
+    assert!(!is_kept(&own, None, &of_source), "its origin is unknown");
+    assert!(!is_kept(&own, Some(Lsn(OLD.into())), &of_source), "it is not settled");
+    assert!(!is_kept(&own, Some(REDO), &page(OLD + 8, 0, 1)), "the source has changed it");
+    assert!(!is_kept(&own, Some(REDO), &page(OLD, 4, 1)), "the source has found it all visible");
+    assert!(!is_kept(&page(1, 0, 1), Some(REDO), &page(1, 0, 2)), "it was written without WAL");
+    let mut damaged = own;
+    damaged[4000] ^= 1;
+    assert!(!is_kept(&damaged, Some(REDO), &of_source));
+    assert!(is_kept(&damaged, None, &damaged), "an identical page needs no proof");
+}
+
+fn at(timeline: u32, lsn: Lsn) -> Position {
+    Position { timeline: Timeline(timeline), lsn }
+}
+
+fn origin(hints_until: Position, history: &[(u32, Lsn)]) -> Origin {
+    let entry =
+        |(timeline, end): &(u32, Lsn)| HistoryEntry { timeline: Timeline(*timeline), end: *end };
+    let history = history.iter().map(entry).collect();
+    Origin { group: ClusterId(1), system_identifier: 2, redo: REDO, hints_until, history }
+}
+
+/// A primary on timeline 3, which has left timeline 1 at [`FORK`].
+fn source() -> SourceFacts {
+    let position = at(3, Lsn(0x0900_0000));
+    SourceFacts {
+        origin: Origin { redo: Lsn(0x0800_0000), ..origin(position, &[(1, FORK)]) },
+        is_primary: true,
+        has_checksums: true,
+        position,
+        allows_group: false,
+    }
+}
+
+#[test]
+fn pages_are_settled_only_if_the_source_has_their_history() {
+    let after_fork = Lsn(FORK.0 + 8);
+    let common = origin(at(1, FORK), &[]);
+    assert_eq!(common.settled_below(&source()), Some(REDO));
+    assert_eq!(origin(at(3, after_fork), &[(1, FORK)]).settled_below(&source()), Some(REDO));
+    let others = [
+        origin(at(1, after_fork), &[]),
+        origin(at(2, after_fork), &[(1, FORK)]),
+        origin(at(3, after_fork), &[(1, REDO)]),
+        origin(at(3, Lsn(0x0A00_0000)), &[(1, FORK)]),
+        Origin { group: ClusterId(9), ..common.clone() },
+        Origin { system_identifier: 9, ..common.clone() },
+    ];
+    for other in others {
+        assert_eq!(other.settled_below(&source()), None, "{other:?}");
+    }
+    assert_eq!(common.settled_below(&SourceFacts { has_checksums: false, ..source() }), None);
+}
+
+#[test]
+fn a_stage_has_the_weakest_origin_of_its_sources() {
+    let earlier = origin(at(1, FORK), &[]);
+    let expected = Origin { redo: REDO, ..source().origin };
+    assert_eq!(source().origin_after(Some(&earlier)), Some(expected));
+    assert_eq!(source().origin_after(None), None);
+    assert_eq!(source().origin_after(Some(&origin(at(2, FORK), &[]))), None);
+    assert_eq!(SourceFacts { is_primary: false, ..source() }.origin_after(Some(&earlier)), None);
+}

@@ -1,0 +1,75 @@
+//! Copies between real agents.
+
+use anyhow::{Context as _, Result, ensure};
+use howdah_tests::faults::failpoint::Failpoint;
+use howdah_tests::{Cluster, Member, Options, wait_for};
+
+const HASH: &str = "SELECT count(*), sum(hashtextextended(big::text, 0)::numeric) FROM big";
+
+/// The transferred and all megabytes of the member's last copy.
+fn last_copy(member: &Member) -> Result<(f64, f64)> {
+    let log = member.whole_log();
+    let (_, line) = log.rsplit_once("the copy has transferred ").context("no copy has ended")?;
+    let words = Vec::from_iter(line.split_whitespace().take(5));
+    let megabytes = |number: &str, unit| {
+        Ok::<_, anyhow::Error>(if unit == "MB" { number.parse()? } else { 0.0 })
+    };
+    Ok((megabytes(words[0], words[1])?, megabytes(words[3], words[4])?))
+}
+
+async fn has_leaders_rows(cluster: &Cluster, index: usize) -> Result<()> {
+    let expected = cluster.members[cluster.settle().await?].psql(HASH)?;
+    wait_for("the member has the leader's rows", || async {
+        ensure!(cluster.members[index].psql(HASH)? == expected, "it has others");
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_copy_keeps_pages_and_survives_interruptions() -> Result<()> {
+    let mut cluster = Cluster::new("catch-up-agents", Options::default())?;
+    let failpoint = Failpoint::new(&mut cluster)?;
+    cluster.start_all().await?;
+    cluster.make_leader(0).await?;
+    let leader = &cluster.members[0];
+    leader.psql("CREATE TABLE big AS SELECT id, repeat(md5(id::text), 6) FROM generate_series(1, 200000) id")?;
+    leader.psql("VACUUM big")?;
+    for point in ["Swap patched", "Swap moved"] {
+        leader.psql("UPDATE big SET id = -id WHERE id % 9000 = 0; CHECKPOINT")?;
+        has_leaders_rows(&cluster, 2).await?;
+        cluster.members[2].psql("CHECKPOINT")?;
+        failpoint.set(point)?;
+        // The command loses its member.
+        let _ = cluster.howdah(&["reinit", "--yes", "n3"]);
+        failpoint.wait_until_reached().await?;
+        has_leaders_rows(&cluster, 2).await.context(point)?;
+        let (sent, all) = last_copy(&cluster.members[2])?;
+        ensure!(all > 50.0 && sent < all / 4.0, "{sent} of {all} MB were transferred");
+    }
+    ensure!(
+        cluster.members[2].whole_log().matches("the copy has transferred").count() <= 3,
+        "a copy was repeated"
+    );
+
+    cluster.members[2].kill_processes();
+    std::fs::remove_dir_all(&cluster.members[2].data)?;
+    cluster.members[2].parameters = "  basebackup: {max-rate: 8M}\n".into();
+    cluster.configure()?;
+    cluster.start(2)?;
+    let stage = cluster.members[2].data.with_extension("new").join("base");
+    wait_for("more than half of the data has arrived", || async {
+        ensure!(howdah_os::files::bytes_below(&stage) > 40 << 20, "less has");
+        Ok(())
+    })
+    .await?;
+    cluster.members[2].kill_processes();
+    cluster.switchover("n2").await?;
+    cluster.members[2].parameters.clear();
+    cluster.configure()?;
+    cluster.start(2)?;
+    has_leaders_rows(&cluster, 2).await?;
+    let (sent, all) = last_copy(&cluster.members[2])?;
+    ensure!(sent < all - 20.0, "{sent} of {all} MB were transferred after the interruption");
+    cluster.check_logs()
+}
