@@ -11,6 +11,7 @@ use howdah_tests::{Cluster, Options, Pgbouncer};
 
 use crate::client::Address;
 use crate::maintenance::Maintained;
+use crate::strength::Recovering;
 use crate::system::{Router, System};
 
 pub struct Howdah {
@@ -26,6 +27,21 @@ impl Maintained for Howdah {
 
     async fn restart_all(&self, _: usize) -> Result<()> {
         self.cluster.howdah(&["restart", "--rolling", "--yes"]).map(drop)
+    }
+}
+
+impl Recovering for Howdah {
+    fn options() -> Options {
+        Options::of_new_cluster()
+    }
+
+    async fn start_in(mut cluster: Cluster) -> Result<Self> {
+        cluster.start_all().await?;
+        Ok(Self { cluster })
+    }
+
+    async fn set_parameter(&self, _: usize, name: &str, value: &str) -> Result<()> {
+        self.cluster.set(&format!("postgresql.parameters.{name}={value}"))
     }
 }
 
@@ -45,9 +61,7 @@ impl System for Howdah {
             .entry("HOWDAH_LOG".into())
             .or_default()
             .push_str(",howdah_agent::control_loop=debug");
-        let mut cluster = Cluster::in_network("compare", options, net)?;
-        cluster.start_all().await?;
-        Ok(Self { cluster })
+        Self::start_in(Cluster::in_network("compare", options, net)?).await
     }
 
     fn cluster(&self) -> &Cluster {

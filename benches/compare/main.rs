@@ -3,7 +3,7 @@
 //! Each system has three servers in network namespaces, of which one standby confirms each commit. Each of the `RUNS` (5)
 //! creates a cluster, and injects each fault once. `SYSTEMS` and `FAULTS` select those whose names contain one of their
 //! words, such as `Howdah,default`. Howdah and Patroni are also measured with an application that has a pool, and under
-//! load, as "busy". The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or exceeds a limit.
+//! load, as "busy". The "faults" `maintenance` and `strength` have their own modules. The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or exceeds a limit.
 
 mod auto_failover;
 mod by_hand;
@@ -14,6 +14,7 @@ mod maintenance;
 mod patroni;
 mod report;
 mod steps;
+mod strength;
 mod system;
 mod trial;
 
@@ -58,6 +59,9 @@ fn measure_variant<S: System>(name: &'static str, load: Load, runs: u32, results
     }
     let mut faults = S::FAULTS.to_vec();
     faults.retain(|fault| is_selected("FAULTS", fault.name()));
+    if faults.is_empty() {
+        return;
+    }
     let (machine, faults) = (&RwLock::new(()), &faults);
     let numbers: Vec<u32> = (0..runs).collect();
     for together in numbers.chunks(if S::RUNS_SIDE_BY_SIDE { 5 } else { 1 }) {
@@ -91,6 +95,24 @@ fn count_errors<S: maintenance::Maintained + 'static>(results: &mut Results) {
     }
 }
 
+/// Returns whether the limits are met.
+fn compare_strength() -> bool {
+    fn of<S: strength::Recovering + 'static>() -> Option<Result<strength::Strength>> {
+        is_selected("SYSTEMS", S::NAME).then(|| {
+            let measured = std::thread::spawn(strength::measure::<S>).join();
+            let measured = measured.unwrap_or_else(|it| resume_unwind(it));
+            measured.inspect_err(|why| eprintln!("{}: {why:#}", S::NAME))
+        })
+    }
+    if !is_selected("FAULTS", "strength") {
+        return true;
+    }
+    match (of::<howdah::Howdah>(), of::<patroni::Patroni<false>>()) {
+        (Some(Ok(own)), Some(Ok(of_patroni))) => strength::check(own, of_patroni),
+        (own, _) => !matches!(own, Some(Err(_))),
+    }
+}
+
 fn main() -> Result<ExitCode> {
     if !is_started_by_cargo_bench() {
         return Ok(ExitCode::SUCCESS);
@@ -105,5 +127,6 @@ fn main() -> Result<ExitCode> {
     count_errors::<patroni::Patroni<false>>(&mut results);
     results.print_steps();
     results.print();
-    Ok(if results.check_limits() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let are_met = results.check_limits();
+    Ok(if compare_strength() && are_met { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -9,6 +9,7 @@ use howdah_tests::{Cluster, Haproxy, Options, Pgbouncer, wait_up_to};
 use serde_json::json;
 
 use crate::maintenance::Maintained;
+use crate::strength::Recovering;
 use crate::system::{LIMIT, Router, System, create_table};
 
 /// With `FASTEST`, it has the shortest timers that Patroni accepts.
@@ -24,16 +25,7 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
     const RUNS_SIDE_BY_SIDE: bool = true;
 
     async fn start(net: &Net) -> Result<Self> {
-        let cluster = Cluster::in_network("compare-patroni", Options::default(), net)?;
-        let mut patroni = howdah_tests::patroni::Patroni::new(&cluster, "quorum")?;
-        patroni.start().await?;
-        let primary = &patroni.nodes[patroni.wait_until_healthy().await?];
-        primary.psql(&create_table())?;
-        if FASTEST {
-            let timers = json!({ "ttl": 20, "loop_wait": 1, "retry_timeout": 3 });
-            primary.request("PATCH", "/config", Some(&timers)).await?;
-        }
-        Ok(Self { patroni, cluster })
+        Self::start_in(Cluster::in_network("compare-patroni", Self::options(), net)?).await
     }
 
     fn cluster(&self) -> &Cluster {
@@ -85,6 +77,43 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
         self.patroni.nodes[server].kill();
         self.patroni.start_etcd(server)?;
         self.patroni.nodes[server].start_patroni()
+    }
+}
+
+impl<const FASTEST: bool> Recovering for Patroni<FASTEST> {
+    fn options() -> Options {
+        Options::default()
+    }
+
+    async fn start_in(cluster: Cluster) -> Result<Self> {
+        let mut patroni = howdah_tests::patroni::Patroni::new(&cluster, "quorum")?;
+        patroni.start().await?;
+        let primary = &patroni.nodes[patroni.wait_until_healthy().await?];
+        primary.psql(&create_table())?;
+        if FASTEST {
+            let timers = json!({ "ttl": 20, "loop_wait": 1, "retry_timeout": 3 });
+            primary.request("PATCH", "/config", Some(&timers)).await?;
+        }
+        Ok(Self { patroni, cluster })
+    }
+
+    async fn set_parameter(&self, primary: usize, name: &str, value: &str) -> Result<()> {
+        let primary = &self.patroni.nodes[primary];
+        let change = json!({ "postgresql": { "parameters": { name: value } } });
+        primary.request("PATCH", "/config", Some(&change)).await?;
+        wait_up_to("the parameter is in force", LIMIT, || async {
+            ensure!(primary.psql(&format!("SHOW {name}"))? == value);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Patroni does not do this by itself.
+    async fn help_standby(&self, standby: usize) -> Result<()> {
+        let body = json!({ "force": true });
+        let reinitialize =
+            || self.patroni.nodes[standby].request("POST", "/reinitialize", Some(&body));
+        wait_up_to("Patroni accepts the request", LIMIT, reinitialize).await.map(drop)
     }
 }
 

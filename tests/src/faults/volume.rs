@@ -22,6 +22,8 @@ pub struct Volume {
 
 /// Only version 1 of the control groups can limit a device for all processes.
 const THROTTLE: &str = "/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device";
+const READ_REQUESTS: &str = "/sys/fs/cgroup/blkio/blkio.throttle.read_iops_device";
+const READ_BYTES: &str = "/sys/fs/cgroup/blkio/blkio.throttle.read_bps_device";
 
 fn run(program: &str, args: &[&str]) -> Result<()> {
     let output = Command::new(program).args(args).output().with_context(|| program.to_owned())?;
@@ -102,8 +104,15 @@ impl Volume {
     pub fn limit(&self, megabytes_per_second: u64) -> Result<Limited> {
         let inner = self.loop_device()?.context("the volume is not mounted")?;
         let device = fs::read_to_string(format!("/sys/block/{inner}/dev"))?.trim().to_owned();
-        fs::write(THROTTLE, format!("{device} {}", megabytes_per_second << 20))?;
-        Ok(Limited { device })
+        Limited::set(device, &[(THROTTLE, megabytes_per_second << 20)])
+    }
+
+    /// Limits the reads, until the returned value is dropped.
+    pub fn limit_reads(&self, per_second: u64, megabytes_per_second: u64) -> Result<Limited> {
+        let device = fs::metadata(&self.mount_point)?.dev();
+        let device = format!("{}:{}", nix::libc::major(device), nix::libc::minor(device));
+        let limits = [(READ_REQUESTS, per_second), (READ_BYTES, megabytes_per_second << 20)];
+        Limited::set(device, &limits)
     }
 
     /// Lets all writes hang until the returned value is dropped, as on a disk that does not respond.
@@ -204,11 +213,24 @@ impl Volume {
 pub struct Limited {
     /// Its major and minor number.
     device: String,
+    files: Vec<&'static str>,
+}
+
+impl Limited {
+    fn set(device: String, limits: &[(&'static str, u64)]) -> Result<Self> {
+        let limited = Self { device, files: limits.iter().map(|(file, _)| *file).collect() };
+        for (file, limit) in limits {
+            fs::write(file, format!("{} {limit}", limited.device))?;
+        }
+        Ok(limited)
+    }
 }
 
 impl Drop for Limited {
     fn drop(&mut self) {
-        let _ = fs::write(THROTTLE, format!("{} 0", self.device));
+        for file in &self.files {
+            let _ = fs::write(file, format!("{} 0", self.device));
+        }
     }
 }
 
