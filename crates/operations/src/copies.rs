@@ -9,7 +9,6 @@ use howdah_pgdata::create::clone::PREPARATION_IDLE_LIMIT;
 use howdah_pgdata::session::DATABASES;
 use howdah_postgres::error::RequestError;
 use howdah_postgres::local::LocalPostgres;
-use howdah_rpc::access::Access;
 use howdah_transfer::copy::{self, Source};
 use howdah_transfer::{Incoming, Outgoing};
 use tokio::sync::mpsc;
@@ -20,22 +19,13 @@ use tokio_stream::wrappers::ReceiverStream;
 const QUEUE: usize = 4;
 const LOGIN_LIMIT: std::time::Duration = std::time::Duration::from_secs(10);
 
-/// pg_basebackup needs a password in any case, and can use PostgreSQL's TLS.
-pub(crate) fn require_tls(node: &NodeHandle) -> Result<(), String> {
-    match node.access {
-        Access::Insecure => Err("the agents have no certificates".to_owned()),
-        _ => Ok(()),
-    }
-}
-
 /// The answers of `source` to these requests.
 pub fn request(
     node: &NodeHandle,
     source: &MemberName,
     requests: mpsc::Receiver<Vec<u8>>,
 ) -> Incoming {
-    let agent = require_tls(node)
-        .and_then(|()| node.remote_for_bulk(source).map_err(|why| why.to_string()));
+    let agent = node.remote_for_bulk(source).map_err(|why| why.to_string());
     let open = async move {
         let answers = agent?.copy_data(ReceiverStream::new(requests)).await;
         Ok(answers.map_err(|why| why.0)?.into_stream())

@@ -293,7 +293,11 @@ impl Peer for PeerService {
         let mut parcels = request.into_inner();
         let first = parcels.message().await?.unwrap_or_default();
         self.check_target(&first.scope, &first.member)?;
-        crate::copies::require_tls(&self.local.node).map_err(Status::failed_precondition)?;
+        if self.local.node.config.tls.is_none() {
+            return Err(Status::permission_denied(
+                "without certificates, anyone could ask for the data",
+            ));
+        }
         let requests =
             parcels.map_ok(|parcel| parcel.bytes).map_err(|why| why.message().to_owned());
         Ok(file_parts(crate::copies::serve(self.postgres()?.clone(), requests.boxed())))

@@ -33,7 +33,7 @@ async fn a_copy_keeps_pages_and_survives_interruptions() -> Result<()> {
     cluster.start_all().await?;
     cluster.make_leader(0).await?;
     let leader = &cluster.members[0];
-    leader.psql("CREATE TABLE big AS SELECT id, repeat(md5(id::text), 6) FROM generate_series(1, 200000) id")?;
+    leader.psql("CREATE TABLE big AS SELECT id, repeat(md5(id::text), 6) FROM generate_series(1, 250000) id")?;
     leader.psql("VACUUM big")?;
     for point in ["Swap patched", "Swap moved"] {
         leader.psql("UPDATE big SET id = -id WHERE id % 9000 = 0; CHECKPOINT")?;
@@ -58,18 +58,25 @@ async fn a_copy_keeps_pages_and_survives_interruptions() -> Result<()> {
     cluster.configure()?;
     cluster.start(2)?;
     let stage = cluster.members[2].data.with_extension("new").join("base");
-    wait_for("more than half of the data has arrived", || async {
-        ensure!(howdah_os::files::bytes_below(&stage) > 40 << 20, "less has");
-        Ok(())
-    })
-    .await?;
-    cluster.members[2].kill_processes();
-    cluster.switchover("n2").await?;
-    cluster.members[2].parameters.clear();
-    cluster.configure()?;
-    cluster.start(2)?;
+    let arrived = std::cell::Cell::new(20 << 20);
+    // No number of lost connections ends a copy that gets further, and a crash of its source does not discard it.
+    for _ in 0..3 {
+        let end = "SELECT count(pg_terminate_backend(active_pid)) FROM pg_replication_slots WHERE slot_name ~ '^copy_for'";
+        wait_for("an attempt has got further", || async {
+            ensure!(
+                howdah_os::files::bytes_below(&stage) > arrived.get() + (4 << 20),
+                "it has not"
+            );
+            ensure!(cluster.members[0].psql(end)? == "1", "none is running");
+            arrived.set(howdah_os::files::bytes_below(&stage));
+            Ok(())
+        })
+        .await?;
+    }
+    cluster.members[0].kill_processes();
+    cluster.start(0)?;
     has_leaders_rows(&cluster, 2).await?;
     let (sent, all) = last_copy(&cluster.members[2])?;
-    ensure!(sent < all - 20.0, "{sent} of {all} MB were transferred after the interruption");
+    ensure!(sent < all - 15.0, "{sent} of {all} MB were transferred after the interruption");
     cluster.check_logs()
 }

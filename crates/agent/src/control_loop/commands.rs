@@ -1,5 +1,7 @@
 //! Commands of operators that concern this member.
 
+use std::sync::atomic::Ordering;
+
 use howdah_core::ClusterState;
 use howdah_core::cluster::operation::LocalRefusal;
 use howdah_node::{LocalCommand, clock};
@@ -22,12 +24,14 @@ impl ControlLoop {
                     .restart()
                     .inspect(|()| context.postgres.diagnosis.forget_damage());
             }
-            LocalCommand::Reinit
-                if context.postgres.data.time_without_progress() >= STUCK_AFTER =>
-            {
-                return self.member.reinit_at_once();
+            LocalCommand::Reinit => {
+                let data = &context.postgres.data;
+                let accepted = match data.time_without_progress() >= STUCK_AFTER {
+                    true => self.member.reinit_at_once(),
+                    false => self.member.reinit(),
+                };
+                return accepted.inspect(|()| data.is_distrusted.store(true, Ordering::Relaxed));
             }
-            LocalCommand::Reinit => return self.member.reinit(),
             LocalCommand::FailForDrill => return self.accept_drill(),
             LocalCommand::Reload(response) => tokio::spawn(reload::run(context, Some(response))),
             LocalCommand::Provision { objects, dry_run, result } => tokio::spawn(async move {

@@ -16,7 +16,8 @@ use super::layout;
 use super::page::PAGE_BYTES;
 use crate::files::{self, FileError, IoContext as _};
 
-/// No further copy includes a file with such a name.
+/// Exists in a copy that a later one can continue, and says where its pages come from.
+pub const ORIGIN_FILE: &str = "pgsql_tmp_origin";
 const LIST: &str = "pgsql_tmp_kept_pages";
 /// The name of the list when the present files have all new pages, and only need to be moved.
 const PATCHED: &str = "pgsql_tmp_kept_pages.patched";
@@ -91,6 +92,11 @@ fn list_in(new: &Path) -> Result<Option<PathBuf>, FileError> {
         }
     }
     Ok(None)
+}
+
+/// Whether this file of a copy is its list, which is removed before the copy is put in use.
+pub(super) fn is_list(path: &Path) -> bool {
+    path.ends_with(LIST) || path.ends_with(PATCHED)
 }
 
 /// Whether the copy in `new` still needs pages of the present data.

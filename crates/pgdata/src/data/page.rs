@@ -1,4 +1,6 @@
 //! The header and the checksum of a page of a table or an index.
+//!
+//! A copy calls these functions for each page. They are inlined, so that they are optimized with its crate.
 
 use howdah_core::Lsn;
 
@@ -21,11 +23,13 @@ const PRIME: u32 = 16_777_619;
 /// Each sum takes one word of such a row.
 const ROW_BYTES: usize = 4 * SEEDS.len();
 
+#[inline]
 fn field<const N: usize>(page: &[u8], at: usize) -> [u8; N] {
     page.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
 }
 
 /// The end of the last WAL record that has changed the page.
+#[inline]
 pub fn lsn(page: &[u8]) -> Lsn {
     let half = |at| u64::from(u32::from_ne_bytes(field(page, at)));
     Lsn(half(0) << 32 | half(4))
@@ -36,11 +40,13 @@ pub fn is_all_visible(page: &[u8]) -> bool {
 }
 
 /// Whether the page was added, but never written. It then has no checksum.
+#[inline]
 pub fn is_empty(page: &[u8; PAGE_BYTES]) -> bool {
     *page == [0; PAGE_BYTES]
 }
 
 /// `block` is the number of the page in its relation.
+#[inline]
 pub fn has_right_checksum(page: &[u8], block: u32) -> bool {
     field(page, CHECKSUM_AT) == checksum(page, block)
 }
@@ -50,6 +56,7 @@ pub fn set_checksum(page: &mut [u8], block: u32) {
     page[CHECKSUM_AT..CHECKSUM_AT + 2].copy_from_slice(&checksum);
 }
 
+#[inline]
 fn checksum(page: &[u8], block: u32) -> [u8; 2] {
     let mut first: [u8; ROW_BYTES] = field(page, 0);
     first[CHECKSUM_AT..CHECKSUM_AT + 2].fill(0);
@@ -65,6 +72,7 @@ fn checksum(page: &[u8], block: u32) -> [u8; 2] {
     ((folded % 65_535 + 1) as u16).to_ne_bytes()
 }
 
+#[inline]
 fn mix(sums: &mut [u32; 32], row: &[u8; ROW_BYTES]) {
     for (sum, word) in sums.iter_mut().zip(row.as_chunks().0) {
         let mixed = *sum ^ u32::from_ne_bytes(*word);

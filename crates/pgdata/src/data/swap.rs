@@ -107,12 +107,16 @@ pub fn exchange(data_dir: &Path, from: Stage, old: Stage) -> Result<(), SwapErro
 }
 
 fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
-    let layout = Layout::of(data_dir)?;
+    write_plan_for(data_dir, &Layout::of(data_dir)?, keep_old)
+}
+
+fn write_plan_for(data_dir: &Path, layout: &Layout, keep_old: bool) -> Result<(), SwapError> {
     let new = layout.data.stage(Stage::New);
     check_complete(data_dir, &new)?;
     if keep_old {
         kept_pages::copy_into_new(data_dir, &new)?;
     }
+    files::remove_if_there(&new.join(kept_pages::ORIGIN_FILE))?;
     let takes_pages = kept_pages::are_needed(&new)?;
     let is_empty = matches!(datadir::inspect(data_dir)?, DataDir::Missing | DataDir::Empty);
     // If replaced data exists, the present data is a copy that has never streamed, and is worth less.
@@ -123,7 +127,7 @@ fn write_plan(data_dir: &Path, keep_old: bool) -> Result<(), SwapError> {
         _ => Stage::Removed,
     };
     let first = takes_pages.then(|| Step::MovePages { present: data_dir.to_owned(), new });
-    let steps = first.into_iter().chain(plan(&layout, Stage::New, stage)?);
+    let steps = first.into_iter().chain(plan(layout, Stage::New, stage)?);
     save_plan(data_dir, &Vec::from_iter(steps))
 }
 
@@ -236,7 +240,7 @@ fn renames(
                 moves.push((entry.clone(), moved(&entry, &stage)));
             }
         }
-        let new = entries(&new)?.into_iter().filter(is_data);
+        let new = entries(&new)?.into_iter().filter(|it| is_data(it) && !kept_pages::is_list(it));
         moves.extend(new.map(|entry| (entry.clone(), moved(&entry, &place.dir))));
     } else {
         moves.extend(files::exists(&place.dir)?.then(|| (place.dir.clone(), stage)));

@@ -263,6 +263,7 @@ pub async fn until_nearly_full(dirs: Vec<PathBuf>) -> RequestError {
 pub async fn use_copy(postgres: &LocalPostgres, keep_old: bool) -> Result<(), RequestError> {
     let data_dir = postgres.data_dir();
     postgres.diagnosis.forget_damage();
+    postgres.data.is_distrusted.store(false, Ordering::Relaxed);
     if Marker::Restoring.is_set(&data_dir)? {
         Marker::Rewinding.clear(&data_dir)?;
         return Ok(Marker::Restoring.clear(&data_dir)?);

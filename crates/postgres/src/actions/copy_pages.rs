@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use howdah_core::level::V0_7_0;
 use howdah_core::member::host::Answer;
 use howdah_core::message::size;
 use howdah_core::text::Diagnostic;
@@ -14,24 +15,25 @@ use howdah_pgdata::data::datadir::Marker;
 use howdah_pgdata::data::layout::{self, tablespace_links};
 use howdah_pgdata::data::signals;
 use howdah_pgdata::install;
+use howdah_pgdata::session::{Session, SessionError};
 use howdah_transfer::TransferError;
 use howdah_transfer::copy::proof::Origin;
-use howdah_transfer::copy::{self, Receiver};
+use howdah_transfer::copy::{self, Receiver, Totals};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::copy::{
     announced_size, check_system, lack_of_room, no_room, show_progress, until_nearly_full,
 };
 use super::rebuild::{find_diverged, rewind_source};
 use super::until_epoch_ends;
+use crate::details::Progress as Reached;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 
 /// So many requests can wait for the connection.
 const QUEUE: usize = 16;
-/// pg_basebackup would discard an interrupted copy, so it is used only after so many attempts.
-const REFUSALS_MAX: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Below this, a rewind is quick in any case.
 const SURPLUS_BYTES_MIN: u64 = 512 << 20;
 const QUERY_LIMIT: Duration = Duration::from_secs(5);
@@ -68,12 +70,17 @@ pub async fn has_head_start(postgres: &LocalPostgres) -> bool {
             || matches!(origin(postgres).await, Ok(Some(_))))
 }
 
+async fn connect(
+    postgres: &LocalPostgres,
+    source: &MemberName,
+) -> Result<Result<Session, SessionError>, RequestError> {
+    let (_, password) = postgres.roles.passwords()?;
+    Ok(rewind::connect(&rewind_source(postgres, source)?, &password, QUERY_LIMIT).await)
+}
+
 /// Why a copy is better than a rewind, if it is. In the worst case, a copy transfers all data, and needs as much space.
 pub(super) async fn beats_rewind(postgres: &LocalPostgres, source: &MemberName) -> Option<String> {
-    let (_, password) = postgres.roles.passwords().ok()?;
-    let leader =
-        rewind::connect(&rewind_source(postgres, source).ok()?, &password, QUERY_LIMIT).await;
-    let surplus = rewind::surplus_bytes(&leader.ok()?).await.ok()?;
+    let surplus = rewind::surplus_bytes(&connect(postgres, source).await.ok()?.ok()?).await.ok()?;
     if surplus < SURPLUS_BYTES_MIN || postgres.server.find_postmaster().await.ok()?.is_some() {
         return None;
     }
@@ -102,19 +109,90 @@ fn bytes_per_second(arguments: &[String]) -> Option<u64> {
     (rate > 0.0).then(|| (rate as u64).max(32 << 10))
 }
 
-/// `None` if the source's agent cannot send the data, for example because it has an earlier version.
+/// `None` if the source's agent cannot send the data, so that pg_basebackup must do that.
 pub(super) async fn copy(
     postgres: &LocalPostgres,
     (source, epoch): (&MemberName, Epoch),
     to: &Destination,
     wal_saved: bool,
 ) -> Result<Option<Answer>, RequestError> {
+    // Unlike the agents, pg_basebackup then needs a password, and can use PostgreSQL's TLS.
+    if postgres.context.config.tls.is_none() {
+        return Ok(None);
+    }
     if let Some(why) = announced_size(postgres).and_then(|needed| lack_of_room(to, 0, needed)) {
         return Ok(Some(Answer::CopyBroke(Diagnostic(why.to_string()))));
     }
-    let (data_dir, system) = (postgres.data_dir(), postgres.state().system_identifier());
-    let receiver = receiver(postgres, to, wal_saved).await?;
-    let has_data = install::data_major(&data_dir).is_some();
+    let data_dir = postgres.data_dir();
+    let has_pages = install::data_major(&data_dir).is_some() || copy::is_interrupted(&data_dir)?;
+    // pg_basebackup would discard these pages, so an agent that may only be restarting gets some time.
+    let may_wait = has_pages && postgres.state().feature_level >= V0_7_0;
+    let deadline = Instant::now() + postgres.timings().ttl * if may_wait { 3 } else { 0 };
+    loop {
+        let ended = tokio::select! {
+            ended = attempt(postgres, (source, epoch), to, wal_saved) => ended,
+            why = until_epoch_ends(postgres, epoch) => Ended::Interrupted(why),
+            why = until_nearly_full(to.dirs().collect()) => Ended::Failed(why),
+        };
+        if !matches!(ended, Ended::Complete) {
+            postgres.data.copied_to.send_replace(None);
+        }
+        let broke = |why: RequestError| Ok(Some(Answer::CopyBroke(Diagnostic(why.to_string()))));
+        match ended {
+            Ended::Complete => return Ok(Some(Answer::Copied { wal_saved })),
+            Ended::NotServed(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            Ended::NotServed(why) => {
+                // If its server is down, too, the pages stay for the next source.
+                if has_pages
+                    && let Err(
+                        why @ (SessionError::Refused(_)
+                        | SessionError::TimedOut(_)
+                        | SessionError::StartingUp(_)),
+                    ) = connect(postgres, source).await?
+                {
+                    return Err(RequestError::Failed(format!(
+                        "cannot copy the data of {source}: {why}"
+                    )));
+                }
+                tracing::info!(
+                    why,
+                    "the agent of {source} cannot send the data; using pg_basebackup"
+                );
+                return Ok(None);
+            }
+            Ended::Interrupted(why) => return Err(why),
+            Ended::Stuck(why) => return broke(why),
+            Ended::Failed(why) => {
+                postgres.data.furthest_copy.store(0, Ordering::Relaxed);
+                if let Err(why) = copy::discard(to).await {
+                    tracing::debug!(%why, "cannot remove the failed copy; the next one does so");
+                }
+                return broke(why);
+            }
+        }
+    }
+}
+
+enum Ended {
+    Complete,
+    /// The source's agent has not begun.
+    NotServed(String),
+    /// The next attempt continues. This one does not count as useless.
+    Interrupted(RequestError),
+    /// The same, but this attempt has got no further than an earlier one.
+    Stuck(RequestError),
+    /// What has arrived is of no use, or takes space that the member needs.
+    Failed(RequestError),
+}
+
+async fn attempt(
+    postgres: &LocalPostgres,
+    (source, epoch): (&MemberName, Epoch),
+    to: &Destination,
+    wal_saved: bool,
+) -> Ended {
+    let (data, system) = (&postgres.data, postgres.state().system_identifier());
+    let has_data = install::data_major(&postgres.data_dir()).is_some();
     let (requests, queue) = mpsc::channel(QUEUE);
     let answers = postgres.context.cluster.copy_from(source, queue);
     let report = |progress: Progress| {
@@ -122,78 +200,56 @@ pub(super) async fn copy(
         let wal_end = progress.wal_end.filter(|_| !has_data || progress.bytes == progress.total);
         show_progress(postgres, epoch, Progress { wal_end, ..progress });
     };
-    let (why, can_resume) = tokio::select! {
-        received = copy::receive(receiver, requests, answers, report) => match received {
-            Ok(totals) => match check_system(postgres, to, system).await {
-                Ok(()) => {
-                    tracing::info!("the copy has transferred {} of {}", size(totals.sent), size(totals.data));
-                    postgres.data.refused_copies.store(0, Ordering::Relaxed);
-                    return Ok(Some(Answer::Copied { wal_saved }));
-                }
-                Err(why) => (why, false),
-            },
-            Err(TransferError::NotServed(why)) => return not_served(postgres, source, &why),
-            Err(why) => failure(postgres, why),
-        },
-        why = until_epoch_ends(postgres, epoch) => (why, true),
-        why = until_nearly_full(to.dirs().collect()) => (why, false),
+    let receiver = Box::pin(receiver(postgres, to, wal_saved)).await;
+    let why = match Box::pin(copy::receive(receiver, requests, answers, report)).await {
+        Ok(Totals { data: all, sent }) => {
+            tracing::info!("the copy has transferred {} of {}", size(sent), size(all));
+            data.furthest_copy.store(0, Ordering::Relaxed);
+            return check_system(postgres, to, system)
+                .await
+                .map_or_else(Ended::Failed, |()| Ended::Complete);
+        }
+        Err(TransferError::NotServed(why)) => return Ended::NotServed(why),
+        Err(why) => why,
     };
-    postgres.data.copied_to.send_replace(None);
-    if !can_resume && let Err(why) = copy::discard(to).await {
-        tracing::debug!(%why, "cannot remove the failed copy; the next one does so");
+    let Reached { percent, bytes } = data.progress();
+    // An attempt that has read all files has met something that may recur.
+    let is_further = percent < 99 && data.furthest_copy.fetch_max(bytes, Ordering::Relaxed) < bytes;
+    if is_further && matches!(why, TransferError::Broken(_)) {
+        return Ended::Interrupted(why.into());
     }
-    Ok(Some(Answer::CopyBroke(Diagnostic(why.to_string()))))
+    data.prefers_backup.store(true, Ordering::Relaxed);
+    match why {
+        TransferError::Broken(_) | TransferError::Damaged { .. } => Ended::Stuck(why.into()),
+        TransferError::NoRoom { needed, free } => {
+            data.announced_size.send_replace(Some((needed, Instant::now())));
+            Ended::Failed(no_room(needed, free))
+        }
+        _ => Ended::Failed(why.into()),
+    }
 }
 
 async fn receiver<'a>(
     postgres: &'a LocalPostgres,
     to: &Destination,
     wal_saved: bool,
-) -> Result<Receiver<'a>, RequestError> {
+) -> Receiver<'a> {
     let origin = origin(postgres).await.unwrap_or_else(|why| {
         tracing::debug!(%why, "the origin of the present data is unknown");
         None
     });
     let arguments = &postgres.context.config.postgresql.basebackup;
     let has = |argument: &str| arguments.iter().any(|it| it.eq_ignore_ascii_case(argument));
-    Ok(Receiver {
+    Receiver {
         install: postgres.install(),
         data_dir: postgres.data_dir(),
         to: to.clone(),
-        origin,
+        origin: origin.filter(|_| !postgres.data.is_distrusted.load(Ordering::Relaxed)),
         // The member decides this when the copy is complete. Then, a lack of room would be noticed too late.
-        keeps_present: !wal_saved || !postgres.data.has_data_of_cluster()?,
+        keeps_present: !wal_saved || !matches!(postgres.data.has_data_of_cluster(), Ok(true)),
         spreads_checkpoint: has("--checkpoint=spread"),
         verifies_checksums: !has("--no-verify-checksums"),
         bytes_per_second: bytes_per_second(arguments),
-    })
-}
-
-fn not_served(
-    postgres: &LocalPostgres,
-    source: &MemberName,
-    why: &str,
-) -> Result<Option<Answer>, RequestError> {
-    let refusals = postgres.data.refused_copies.fetch_add(1, Ordering::Relaxed) + 1;
-    if refusals < REFUSALS_MAX && copy::is_interrupted(&postgres.data_dir())? {
-        return Err(RequestError::Failed(format!("{source} cannot continue the copy: {why}")));
-    }
-    tracing::info!(why, "the agent of {source} cannot send the data; using pg_basebackup");
-    Ok(None)
-}
-
-/// The error, and whether the next attempt can use what has arrived.
-fn failure(postgres: &LocalPostgres, why: TransferError) -> (RequestError, bool) {
-    if !matches!(why, TransferError::Broken(_)) {
-        postgres.data.prefers_backup.store(true, Ordering::Relaxed);
-    }
-    match why {
-        TransferError::NoRoom { needed, free } => {
-            postgres.data.announced_size.send_replace(Some((needed, Instant::now())));
-            (no_room(needed, free), false)
-        }
-        TransferError::Broken(_) | TransferError::Damaged { .. } => (why.into(), true),
-        _ => (why.into(), false),
     }
 }
 

@@ -9,7 +9,7 @@ pub mod stand_in;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use howdah_core::member::Identity;
@@ -121,8 +121,10 @@ pub struct DataDirectory {
     pub(crate) announced_size: watch::Sender<Option<(u64, Instant)>>,
     /// The last inspection has read all WAL up to this position.
     pub(super) inspected_to: watch::Sender<Option<Lsn>>,
-    /// In a row, so many sources have not begun a copy.
-    pub(crate) refused_copies: AtomicU32,
+    /// The number of bytes at which the best attempt of the present copy has ended.
+    pub(crate) furthest_copy: AtomicU64,
+    /// An operator has asked for a copy, perhaps because pages are wrong in spite of their checksums.
+    pub is_distrusted: AtomicBool,
     /// The last copy has failed in a way that a restore of a backup may avoid.
     pub(crate) prefers_backup: AtomicBool,
     /// See `MemberFacts::copied_to`.
@@ -144,7 +146,8 @@ impl DataDirectory {
             progress,
             idle_rewind,
             copied_to,
-            refused_copies: AtomicU32::new(0),
+            furthest_copy: AtomicU64::new(0),
+            is_distrusted: AtomicBool::new(false),
             prefers_backup: AtomicBool::new(false),
             inspected_to,
             announced_size,

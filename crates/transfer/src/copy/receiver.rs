@@ -102,11 +102,13 @@ pub async fn receive(
     let major = install.major;
     let check = move || {
         writer.check_wal(&control, &source, (consistent, major))?;
-        Ok(writer)
+        writer.provide_kept_pages(&to, keeps_present)?;
+        Ok((writer, to))
     };
-    writer = blocking(check).await?;
+    let (writer, to) = blocking(check).await?;
+    // After this report, the source may remove the WAL that the present data needs.
     report(Progress { bytes: total, total, wal_end: Some(consistent) });
-    blocking(move || writer.end(&to, keeps_present)).await?;
+    blocking(move || writer.end(&to)).await?;
     Ok(totals)
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use howdah_core::Lsn;
 use howdah_pgdata::create::clone::Destination;
 use howdah_pgdata::data::datadir::Marker;
-use howdah_pgdata::data::kept_pages::{self, PageSet};
+use howdah_pgdata::data::kept_pages::{self, ORIGIN_FILE, PageSet};
 use howdah_pgdata::data::layout::{self, Place, Stage as StageOfPlace, entries};
 use howdah_pgdata::data::page::PAGE_BYTES;
 use howdah_pgdata::data::swap;
@@ -20,9 +20,6 @@ use super::source_files::read_part;
 use super::{Piece, Request};
 use crate::listing::{Entry, Kind, Relation, is_inside};
 use crate::{TransferError, message};
-
-/// Exists while a copy is incomplete, and contains the origin of its pages as JSON.
-const ORIGIN_FILE: &str = "pgsql_tmp_origin";
 
 fn interrupted(data_dir: &Path) -> Result<Option<PathBuf>, FileError> {
     let stage = Place::existing_stage(data_dir, StageOfPlace::New)?;
@@ -272,10 +269,5 @@ impl Stage {
             }
             Ok(())
         })
-    }
-
-    /// From now on, the stage is no interrupted copy.
-    pub fn forget_origin(&self) -> Result<(), FileError> {
-        files::remove_durably(&self.new.join(ORIGIN_FILE)).map(drop)
     }
 }

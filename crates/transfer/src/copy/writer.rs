@@ -174,14 +174,22 @@ impl Writer {
         Err(TransferError::Broken(why))
     }
 
-    pub fn end(mut self, to: &Destination, keeps_present: bool) -> Result<(), TransferError> {
+    /// Gives the copy what it needs of the present data, or checks that there is room for that.
+    pub fn provide_kept_pages(
+        &mut self,
+        to: &Destination,
+        keeps_present: bool,
+    ) -> Result<(), TransferError> {
         self.kept.end()?;
         require_room(to, if keeps_present { self.kept_bytes } else { self.growth_bytes })?;
         if keeps_present {
             kept_pages::copy_into_new(&self.stage.data_dir, &self.stage.new)?;
         }
+        Ok(())
+    }
+
+    pub fn end(self, to: &Destination) -> Result<(), TransferError> {
         layout::sync_data(&self.stage.new)?;
-        self.stage.forget_origin()?;
         Ok(to.end()?)
     }
 }

@@ -134,3 +134,31 @@ fn only_a_complete_copy_is_used_and_replaced_data_is_never_restored() {
     finish(&data).unwrap();
     assert_eq!(label(&data), "new");
 }
+
+#[test]
+fn a_copy_takes_its_kept_pages_also_if_the_directory_stays() {
+    const RELATION: &str = "base/5/1";
+    for (stays, keep_old) in [(false, false), (true, false), (true, true)] {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().join("data");
+        make(&data, None, None, "old");
+        write(&data.join(RELATION), &"k".repeat(8192));
+        let layout = Layout { data: Place { dir: data.clone(), stays }, wal: None };
+        let new = layout.data.stage(Stage::New);
+        make(&new, None, None, "new");
+        write(&new.join(RELATION), &"\0".repeat(8192));
+        write(&new.join(kept_pages::ORIGIN_FILE), "null");
+        let mut list = kept_pages::ListWriter::new(&data, &new).unwrap();
+        list.add(Path::new(RELATION), 0, 1).unwrap();
+        list.end().unwrap();
+        write_plan_for(&data, &layout, keep_old).unwrap();
+        finish(&data).unwrap();
+        assert_eq!(label(&data), "new");
+        assert!(fs::read(data.join(RELATION)).unwrap() == [b'k'; 8192]);
+        assert!(
+            !data.join(kept_pages::ORIGIN_FILE).exists()
+                && !Marker::Rewinding.is_set(&data).unwrap()
+        );
+        assert_eq!(layout.data.stage(Stage::Diverged).join(RELATION).exists(), keep_old);
+    }
+}
