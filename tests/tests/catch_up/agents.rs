@@ -32,26 +32,59 @@ async fn a_copy_keeps_pages_and_survives_interruptions() -> Result<()> {
     let failpoint = Failpoint::new(&mut cluster)?;
     cluster.start_all().await?;
     cluster.make_leader(0).await?;
-    let leader = &cluster.members[0];
-    leader.psql("CREATE TABLE big AS SELECT id, repeat(md5(id::text), 6) FROM generate_series(1, 250000) id")?;
-    leader.psql("VACUUM big")?;
-    for point in ["Swap patched", "Swap moved"] {
-        leader.psql("UPDATE big SET id = -id WHERE id % 9000 = 0; CHECKPOINT")?;
-        has_leaders_rows(&cluster, 2).await?;
-        cluster.members[2].psql("CHECKPOINT")?;
-        failpoint.set(point)?;
-        // The command loses its member.
-        let _ = cluster.howdah(&["reinit", "--yes", "n3"]);
-        failpoint.wait_until_reached().await?;
-        has_leaders_rows(&cluster, 2).await.context(point)?;
-        let (sent, all) = last_copy(&cluster.members[2])?;
-        ensure!(all > 50.0 && sent < all / 4.0, "{sent} of {all} MB were transferred");
+    let create = "CREATE TABLE big AS SELECT id, repeat(md5(id::text), 6) FROM generate_series(1, 250000) id";
+    for sql in [create, "VACUUM big", "CHECKPOINT"] {
+        cluster.members[0].psql(sql)?;
     }
-    ensure!(
-        cluster.members[2].whole_log().matches("the copy has transferred").count() <= 3,
-        "a copy was repeated"
-    );
+    a_member_that_has_missed_wal_gets_only_the_change(&mut cluster, &failpoint).await?;
+    reinit_keeps_no_page_that_differs(&cluster, &failpoint).await?;
+    a_new_copy_continues_after_interruptions(&mut cluster).await?;
+    cluster.check_logs()
+}
 
+async fn a_member_that_has_missed_wal_gets_only_the_change(
+    cluster: &mut Cluster,
+    failpoint: &Failpoint,
+) -> Result<()> {
+    has_leaders_rows(cluster, 2).await?;
+    cluster.members[2].psql("CHECKPOINT")?;
+    cluster.members[2].kill_processes();
+    cluster.set("postgresql.parameters.wal_keep_size=0")?;
+    cluster.set("postgresql.parameters.max_slot_wal_keep_size=64MB")?;
+    let leader = &cluster.members[0];
+    let needed = leader.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+    leader.psql("UPDATE big SET id = -id WHERE id % 9000 = 0")?;
+    wait_for("the leader has removed the WAL", || async {
+        leader.psql("SELECT pg_logical_emit_message(true, '', ''), pg_switch_wal(); CHECKPOINT")?;
+        ensure!(!leader.data.join("pg_wal").join(&needed).exists(), "it has {needed}");
+        Ok(())
+    })
+    .await?;
+    cluster.set("postgresql.parameters.max_slot_wal_keep_size=1GB")?;
+    failpoint.set("Swap patched")?;
+    cluster.start(2)?;
+    failpoint.wait_until_reached().await?;
+    has_leaders_rows(cluster, 2).await?;
+    let (sent, all) = last_copy(&cluster.members[2])?;
+    ensure!(all > 50.0 && sent < all / 5.0, "{sent} of {all} MB were transferred");
+    Ok(())
+}
+
+/// The replay has given the rows other hint bits than the leader's.
+async fn reinit_keeps_no_page_that_differs(cluster: &Cluster, failpoint: &Failpoint) -> Result<()> {
+    failpoint.set("Swap moved")?;
+    // The command can lose its member.
+    let _ = cluster.howdah(&["reinit", "--yes", "n3"]);
+    failpoint.wait_until_reached().await?;
+    has_leaders_rows(cluster, 2).await?;
+    let (sent, all) = last_copy(&cluster.members[2])?;
+    ensure!(sent > all / 2.0, "only {sent} of {all} MB were transferred");
+    let copies = cluster.members[2].whole_log().matches("the copy has transferred").count();
+    ensure!(copies <= 3, "a copy was repeated");
+    Ok(())
+}
+
+async fn a_new_copy_continues_after_interruptions(cluster: &mut Cluster) -> Result<()> {
     cluster.members[2].kill_processes();
     std::fs::remove_dir_all(&cluster.members[2].data)?;
     cluster.members[2].parameters = "  basebackup: {max-rate: 8M}\n".into();
@@ -75,8 +108,8 @@ async fn a_copy_keeps_pages_and_survives_interruptions() -> Result<()> {
     }
     cluster.members[0].kill_processes();
     cluster.start(0)?;
-    has_leaders_rows(&cluster, 2).await?;
+    has_leaders_rows(cluster, 2).await?;
     let (sent, all) = last_copy(&cluster.members[2])?;
     ensure!(sent < all - 15.0, "{sent} of {all} MB were transferred after the interruption");
-    cluster.check_logs()
+    Ok(())
 }
