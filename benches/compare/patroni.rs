@@ -108,7 +108,7 @@ impl<const FASTEST: bool> Recovering for Patroni<FASTEST> {
         .await
     }
 
-    /// Patroni does not do this by itself.
+    /// Patroni does not do this automatically.
     async fn help_standby(&self, standby: usize) -> Result<()> {
         let body = json!({ "force": true });
         let reinitialize =

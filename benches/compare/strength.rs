@@ -55,7 +55,7 @@ pub struct Strength {
 struct Trial<S> {
     system: S,
     pages: u64,
-    /// The clients read each so many pages.
+    /// The clients read one page in this number.
     stride: u64,
 }
 

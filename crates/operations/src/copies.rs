@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// So many answers can wait for the connection.
+/// This many answers can wait for the connection.
 const QUEUE: usize = 4;
 const LOGIN_LIMIT: std::time::Duration = std::time::Duration::from_secs(10);
 

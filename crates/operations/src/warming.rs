@@ -21,7 +21,7 @@ use crate::runner::Run;
 
 const TICK: Duration = Duration::from_secs(5);
 const PERIOD: Duration = Duration::from_secs(60);
-/// The leader uses a survey until it is so many times as old as it took to make.
+/// The leader uses a survey until it is this many times as old as it took to make.
 const AGE_PER_COST: u32 = 200;
 /// After this time, the leader answers with its previous survey. Its disk may hang.
 const SURVEY_WAIT: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(10);
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Less is read within seconds after a promotion.
 const DATA_BYTES_MIN: u64 = 128 << 20;
-/// A standby whose sessions read so many pages between two rounds serves readers, for the following time.
+/// A standby whose sessions read this many pages between two rounds serves readers, for the following time.
 const BLOCKS_OF_READERS: u64 = 1000;
 const READERS_VALID: Duration = Duration::from_secs(600);
 

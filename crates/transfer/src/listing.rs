@@ -145,14 +145,16 @@ impl Lister<'_> {
             Vec::from_iter(paths.iter().filter_map(|path| Some(dir.join(path.file_name()?))));
         let relations = paths.iter().filter_map(|path| Relation::of(path));
         let unlogged: BTreeSet<u32> =
-            relations.filter(|it| it.is_initial_fork).map(|it| it.number).collect();
+            relations.filter(|file| file.is_initial_fork).map(|file| file.number).collect();
         for path in paths {
             let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-            let is_omitted = OMITTED_PREFIXES.iter().any(|it| name.starts_with(it.as_bytes()))
+            let is_omitted = OMITTED_PREFIXES
+                .iter()
+                .any(|prefix| name.starts_with(prefix.as_bytes()))
                 || OMITTED.iter().chain([&CONTROL_FILE]).any(|omitted| *path == **omitted)
                 || is_temporary(&path)
                 || Relation::of(&path)
-                    .is_some_and(|it| !it.is_initial_fork && unlogged.contains(&it.number));
+                    .is_some_and(|file| !file.is_initial_fork && unlogged.contains(&file.number));
             if !is_omitted {
                 self.add(&path)?;
             }
@@ -195,8 +197,9 @@ mod tests {
 
     #[test]
     fn only_files_in_the_directory_of_a_database_are_relations() {
-        let of =
-            |path: &str| Relation::of(Path::new(path)).map(|it| (it.is_main_fork, it.first_block));
+        let of = |path: &str| {
+            Relation::of(Path::new(path)).map(|file| (file.is_main_fork, file.first_block))
+        };
         assert_eq!(of("base/5/16384.2"), Some((true, 262_144)));
         assert_eq!(of("global/1262_vm"), Some((false, 0)));
         assert_eq!(of("pg_tblspc/16400/PG_15_202209061/5/16401"), Some((true, 0)));

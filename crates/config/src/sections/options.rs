@@ -53,7 +53,7 @@ fn read(
             }
             ("waldir", Some(dir)) if dir.starts_with('/') => wal_dir = Some(dir.into()),
             ("compress", _) if key == "basebackup" => {
-                let what = "`compress` has no effect; members compress a copy by themselves if the link is slow";
+                let what = "`compress` has no effect; members compress a copy automatically if the link is slow";
                 report.warn(&place, &path, what, "remove it");
             }
             _ if !is_passed(name) => {

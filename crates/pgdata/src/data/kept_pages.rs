@@ -11,6 +11,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use howdah_os::reserve::{Share, with_room};
+
 use super::datadir::Marker;
 use super::layout;
 use super::page::PAGE_BYTES;
@@ -198,7 +200,7 @@ fn patch(present: &Path, new: &Path, kept: &Kept) -> io::Result<()> {
     let count = wanted.len() / PAGE_BYTES as u64;
     for first in (0..count).step_by(PIECE_PAGES as usize) {
         let others = first_pages(count - first) & !kept.get(&first).unwrap_or(&0);
-        copy_pages(&from, &to, first, others)?;
+        with_room(present, Share::Half, || copy_pages(&from, &to, first, others))?;
     }
     let found = to.metadata()?;
     if found.len() != wanted.len() {

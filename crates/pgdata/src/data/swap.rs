@@ -240,7 +240,9 @@ fn renames(
                 moves.push((entry.clone(), moved(&entry, &stage)));
             }
         }
-        let new = entries(&new)?.into_iter().filter(|it| is_data(it) && !kept_pages::is_list(it));
+        let new = entries(&new)?
+            .into_iter()
+            .filter(|entry| is_data(entry) && !kept_pages::is_list(entry));
         moves.extend(new.map(|entry| (entry.clone(), moved(&entry, &place.dir))));
     } else {
         moves.extend(files::exists(&place.dir)?.then(|| (place.dir.clone(), stage)));

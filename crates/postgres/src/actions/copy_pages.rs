@@ -31,7 +31,7 @@ use crate::details::Progress as Reached;
 use crate::error::RequestError;
 use crate::local::LocalPostgres;
 
-/// So many requests can wait for the connection.
+/// This many requests can wait for the connection.
 const QUEUE: usize = 16;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Below this, a rewind is quick in any case.
@@ -102,9 +102,10 @@ pub(super) async fn beats_rewind(postgres: &LocalPostgres, source: &MemberName) 
 
 /// The value of `--max-rate`, as pg_basebackup reads it.
 fn bytes_per_second(arguments: &[String]) -> Option<u64> {
-    let text = arguments.iter().rev().find_map(|it| it.strip_prefix("--max-rate="))?.trim();
+    let text =
+        arguments.iter().rev().find_map(|argument| argument.strip_prefix("--max-rate="))?.trim();
     let (number, unit) =
-        text.strip_suffix('M').map_or((text.trim_end_matches('k'), 10), |it| (it, 20));
+        text.strip_suffix('M').map_or((text.trim_end_matches('k'), 10), |number| (number, 20));
     let rate = number.trim().parse::<f64>().ok()? * f64::from(1 << unit);
     (rate > 0.0).then(|| (rate as u64).max(32 << 10))
 }
@@ -239,7 +240,7 @@ async fn receiver<'a>(
         None
     });
     let arguments = &postgres.context.config.postgresql.basebackup;
-    let has = |argument: &str| arguments.iter().any(|it| it.eq_ignore_ascii_case(argument));
+    let has = |argument: &str| arguments.iter().any(|given| given.eq_ignore_ascii_case(argument));
     Receiver {
         install: postgres.install(),
         data_dir: postgres.data_dir(),

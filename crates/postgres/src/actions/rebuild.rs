@@ -255,10 +255,14 @@ async fn save_diverged(
         data_dir,
     };
     let saved = save_divergent_wal(postgres.install(), &save).await?;
-    tracing::info!(
-        %fork, %end, commits = saved.commits,
-        "saved the WAL that only this member had; `howdah history --lost` lists its transactions"
-    );
+    if saved.is_complete() {
+        tracing::info!(
+            %fork, %end, commits = saved.commits,
+            "saved the WAL that only this member had; `howdah history --lost` lists its transactions"
+        );
+    } else {
+        tracing::warn!(%fork, %end, "only a part of the WAL that only this member had could be saved; it may have had further commits");
+    }
     if let Err(why) = howdah_os::spawn_blocking(move || saved_wal::prune(&save.data_dir)).await? {
         tracing::warn!(%why, "cannot remove WAL that earlier rewinds have saved");
     }

@@ -37,7 +37,7 @@ WHERE application_name = 'howdah' AND usename = session_user AND client_port = -
   AND datname <> current_database()
   AND EXISTS (SELECT FROM pg_locks l WHERE l.classid = 'pg_database'::regclass AND l.objid = a.datid
               AND l.mode IN ('ShareLock', 'AccessExclusiveLock'))";
-/// Most sessions end by themselves within this time.
+/// Most sessions end within this time.
 const CLOSING_TIME: Duration = Duration::from_millis(500);
 const CLOSING_LIMIT: Duration = Duration::from_secs(2);
 

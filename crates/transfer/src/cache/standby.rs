@@ -16,7 +16,7 @@ use super::{CachedFile, Pages, count, resident};
 use crate::listing::Relation;
 use crate::{TransferError, blocking, message};
 
-/// A commit that needs the disk waits for at most so many requests, with [`PIECE_PAGES`] in all.
+/// A commit that needs the disk waits for at most this many requests, with [`PIECE_PAGES`] in all.
 const REQUESTS: usize = 16;
 /// One step reads and pauses for about this long.
 const STEP: Duration = Duration::from_millis(200);

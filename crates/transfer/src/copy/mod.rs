@@ -37,7 +37,7 @@ const JOBS: usize = 4;
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Order {
     version: u32,
-    /// Chosen at random, so that nobody can prepare two pages with the same digest.
+    /// Chosen at random, so that no client can prepare two pages with the same digest.
     seed: u64,
     spreads_checkpoint: bool,
     verifies_checksums: bool,

@@ -64,7 +64,8 @@ impl Stage {
         let origin_file = self.new.join(ORIGIN_FILE);
         let origin = match files::read_json::<Option<Origin>>(&origin_file) {
             Ok(Some(earlier)) => {
-                self.staged_settled = earlier.as_ref().and_then(|it| it.settled_below(source));
+                self.staged_settled =
+                    earlier.as_ref().and_then(|origin| origin.settled_below(source));
                 source.origin_after(earlier.as_ref())
             }
             Ok(None) | Err(_) => {
@@ -140,7 +141,7 @@ impl Stage {
         let dir = fs::metadata(self.new.join(entry.path().parent()?)).ok()?;
         // Another name of the file may belong to data that must stay, and two mounts of one device allow no rename.
         let is_movable = present.is_file() && present.nlink() == 1 && present.dev() == dir.dev();
-        (is_movable && self.has_same_location(entry.path())).then(|| present.len())
+        (is_movable && self.has_same_location(entry.path())).then_some(present.len())
     }
 
     fn has_same_location(&self, path: &Path) -> bool {

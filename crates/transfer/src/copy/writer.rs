@@ -157,8 +157,9 @@ impl Writer {
                 match record.detail {
                     Some(Detail::CopiedDatabase(template)) => drop(templates.insert(template)),
                     Some(other) => {
-                        is_unsafe |=
-                            other.changed_database().is_some_and(|it| templates.contains(&it))
+                        is_unsafe |= other
+                            .changed_database()
+                            .is_some_and(|database| templates.contains(&database))
                     }
                     None => {}
                 }
