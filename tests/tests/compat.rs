@@ -47,9 +47,13 @@ parts! {
     interface_cluster,
     interface_operations,
     stored_data_654b183,
+    // tier: deploy
     stored_data_6b2bed83,
+    // tier: deploy
     stored_data_4ad74821,
+    // tier: deploy
     stored_data_45ae98b6,
+    // tier: deploy
     stored_data_bceb48d0,
     stored_data_99c4a3ad,
     program,

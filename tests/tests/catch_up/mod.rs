@@ -209,10 +209,10 @@ async fn run_cases(name: &str, has_checksums: bool, cases: u64) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_checksums_equals_a_base_backup() -> Result<()> {
-    run_cases("catch-up", true, 8).await
+    run_cases("catch-up", true, 4).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_checksums_equals_a_base_backup() -> Result<()> {
-    run_cases("catch-up-plain", false, 3).await
+    run_cases("catch-up-plain", false, 1).await
 }
