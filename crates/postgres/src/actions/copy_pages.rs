@@ -33,6 +33,8 @@ use crate::local::LocalPostgres;
 
 /// This many requests can wait for the connection.
 const QUEUE: usize = 16;
+/// An agent restarts within this time.
+const AGENT_WAIT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Below this, a rewind is quick in any case.
 const SURPLUS_BYTES_MIN: u64 = 512 << 20;
@@ -128,7 +130,7 @@ pub(super) async fn copy(
     let has_pages = install::data_major(&data_dir).is_some() || copy::is_interrupted(&data_dir)?;
     // pg_basebackup would discard these pages, so an agent that may only be restarting gets some time.
     let may_wait = has_pages && postgres.state().feature_level >= V0_7_0;
-    let deadline = Instant::now() + postgres.timings().ttl * if may_wait { 3 } else { 0 };
+    let deadline = Instant::now() + if may_wait { AGENT_WAIT } else { Duration::ZERO };
     loop {
         let ended = tokio::select! {
             ended = attempt(postgres, (source, epoch), to, wal_saved) => ended,
