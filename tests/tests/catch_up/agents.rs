@@ -1,6 +1,10 @@
 //! Copies between real agents.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+
 use anyhow::{Context as _, Result, ensure};
+use howdah_pgdata::data::page::{self, PAGE_BYTES};
 use howdah_tests::faults::failpoint::Failpoint;
 use howdah_tests::{Cluster, Member, Options, wait_for};
 
@@ -37,7 +41,7 @@ async fn a_copy_keeps_pages_and_survives_interruptions() -> Result<()> {
         cluster.members[0].psql(sql)?;
     }
     a_member_that_has_missed_wal_gets_only_the_change(&mut cluster, &failpoint).await?;
-    reinit_keeps_no_page_that_differs(&cluster, &failpoint).await?;
+    reinit_replaces_a_wrong_row_and_keeps_most_pages(&cluster, &failpoint).await?;
     a_new_copy_continues_after_interruptions(&mut cluster).await?;
     cluster.check_logs()
 }
@@ -70,15 +74,28 @@ async fn a_member_that_has_missed_wal_gets_only_the_change(
     Ok(())
 }
 
-/// The replay has given the rows other hint bits than the leader's.
-async fn reinit_keeps_no_page_that_differs(cluster: &Cluster, failpoint: &Failpoint) -> Result<()> {
+/// The replay has given the rows other hint bits than the leader's. The wrong page has a right checksum.
+async fn reinit_replaces_a_wrong_row_and_keeps_most_pages(
+    cluster: &Cluster,
+    failpoint: &Failpoint,
+) -> Result<()> {
+    const BLOCK: u32 = 1000;
+    let member = &cluster.members[2];
+    member.psql("CHECKPOINT")?;
+    let path = member.data.join(member.psql("SELECT pg_relation_filepath('big')")?);
+    let file = File::options().read(true).write(true).open(path)?;
+    let (mut wrong, offset) = ([0; PAGE_BYTES], u64::from(BLOCK) * PAGE_BYTES as u64);
+    file.read_exact_at(&mut wrong, offset)?;
+    wrong[PAGE_BYTES - 50] = b'Z';
+    page::set_checksum(&mut wrong, BLOCK);
+    file.write_all_at(&wrong, offset)?;
     failpoint.set("Swap moved")?;
     // The command can lose its member.
     let _ = cluster.howdah(&["reinit", "--yes", "n3"]);
     failpoint.wait_until_reached().await?;
     has_leaders_rows(cluster, 2).await?;
     let (sent, all) = last_copy(&cluster.members[2])?;
-    ensure!(sent > all / 2.0, "only {sent} of {all} MB were transferred");
+    ensure!(sent < all / 5.0, "{sent} of {all} MB were transferred");
     let copies = cluster.members[2].whole_log().matches("the copy has transferred").count();
     ensure!(copies <= 3, "a copy was repeated");
     Ok(())

@@ -36,6 +36,8 @@ const GROUP: ClusterId = ClusterId(1);
 struct Pair {
     install: Install,
     has_checksums: bool,
+    /// As after `howdah reinit`.
+    has_doubts: bool,
     primary: Server,
     member: Server,
 }
@@ -103,6 +105,7 @@ impl Pair {
             data_dir: self.member.data.clone(),
             to: Destination::new(&self.member.data, major, Vec::new())?,
             origin: self.origin().await?,
+            has_doubts: self.has_doubts,
             keeps_present,
             spreads_checkpoint: false,
             verifies_checksums: true,
@@ -191,12 +194,14 @@ impl Pair {
 async fn run_cases(name: &str, has_checksums: bool, cases: u64) -> Result<()> {
     let env = TestEnv::new(name)?;
     let (primary, member) = (Server::at(&env, 0), Server::at(&env, 1));
-    let mut pair = Pair { install: Install::at(&env.bin_dir)?, has_checksums, primary, member };
+    let install = Install::at(&env.bin_dir)?;
+    let mut pair = Pair { install, has_checksums, has_doubts: false, primary, member };
     pair.primary.create(has_checksums)?;
     work::prepare(&pair.primary)?;
     pair.catch_up(&mut SeededRng(seed())).await.context("the first copy")?;
     let (mut data, mut sent) = (0, 0);
     for case in 0..number("CASES").unwrap_or(cases) {
+        pair.has_doubts = (seed() + case) % 4 == 3;
         let totals = Box::pin(pair.case(&mut SeededRng(seed() + case))).await;
         let totals = totals.with_context(|| format!("SEED={} CASES={}", seed(), case + 1))?;
         (data, sent) = (data + totals.data, sent + totals.sent);

@@ -247,7 +247,8 @@ async fn receiver<'a>(
         install: postgres.install(),
         data_dir: postgres.data_dir(),
         to: to.clone(),
-        origin: origin.filter(|_| !postgres.data.is_distrusted.load(Ordering::Relaxed)),
+        origin,
+        has_doubts: postgres.data.is_distrusted.load(Ordering::Relaxed),
         // The member decides this when the copy is complete. Then, a lack of room would be noticed too late.
         keeps_present: !wal_saved || !matches!(postgres.data.has_data_of_cluster(), Ok(true)),
         spreads_checkpoint: has("--checkpoint=spread"),

@@ -6,6 +6,7 @@
 
 pub mod proof;
 mod receiver;
+mod rows;
 mod source;
 mod source_backup;
 mod source_files;

@@ -2,6 +2,7 @@
 //!
 //! A page is kept if it is identical with the source's. But replay does not reproduce every byte, so most pages of a standby
 //! differ from their primary's in hint bits or unused space. Such a page is kept if it is *settled* and has the source's LSN.
+//! After `howdah reinit`, it must also have the source's rows.
 
 use howdah_core::{ClusterId, HistoryEntry, Lsn, Position};
 use howdah_pgdata::data::control::ControlData;
@@ -9,6 +10,8 @@ use howdah_pgdata::data::page::{self, PAGE_BYTES};
 use howdah_pgdata::failpoint::omits_proof;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
+
+use super::rows::Rows;
 
 /// Lower numbers mark pages that were written without WAL. No WAL segment is smaller, and the first one is never used.
 const FIRST_LSN: Lsn = Lsn(1 << 20);
@@ -105,13 +108,32 @@ impl SourceFacts {
     }
 }
 
+/// What the receiver knows of its pages in one file.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Trust {
+    pub settled_below: Option<Lsn>,
+    /// A page may be wrong in spite of its checksum.
+    pub has_doubts: bool,
+}
+
 /// What the receiver says of a page that it has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Offer {
     lsn: Lsn,
-    digest: [u8; 8],
     is_all_visible: bool,
-    is_settled: bool,
+    evidence: Evidence,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Evidence {
+    Settled,
+    /// The page is settled, but in doubt. The digest is that of [`Rows::content`].
+    Rows {
+        digest: [u8; 8],
+        hints: Vec<u8>,
+    },
+    /// The digest of the whole page.
+    Bytes([u8; 8]),
 }
 
 fn digest(page: &[u8], seed: u64) -> [u8; 8] {
@@ -120,28 +142,36 @@ fn digest(page: &[u8], seed: u64) -> [u8; 8] {
 
 impl Offer {
     /// `block` is the number of the page in its relation. An empty page is not offered, because it may be a hole in a stage.
-    pub fn of(
-        page: &[u8; PAGE_BYTES],
-        block: u32,
-        settled_below: Option<Lsn>,
-        seed: u64,
-    ) -> Option<Self> {
+    pub fn of(page: &[u8; PAGE_BYTES], block: u32, trust: Trust, seed: u64) -> Option<Self> {
+        if page::is_empty(page) {
+            return None;
+        }
         let lsn = page::lsn(page);
-        let is_old = settled_below.is_some_and(|limit| (FIRST_LSN..limit).contains(&lsn));
-        (!page::is_empty(page)).then(|| Self {
-            lsn,
-            digest: digest(page, seed),
-            is_all_visible: page::is_all_visible(page),
-            is_settled: is_old
-                && (page::has_right_checksum(page, block) || omits_proof("checksum")),
-        })
+        let is_old = trust.settled_below.is_some_and(|limit| (FIRST_LSN..limit).contains(&lsn));
+        let is_settled =
+            is_old && (page::has_right_checksum(page, block) || omits_proof("checksum"));
+        let evidence = if is_settled && !trust.has_doubts {
+            Evidence::Settled
+        } else if is_settled && let Some(Rows { content, hints }) = Rows::of(page) {
+            Evidence::Rows { digest: digest(&content, seed), hints }
+        } else {
+            Evidence::Bytes(digest(page, seed))
+        };
+        Some(Self { lsn, is_all_visible: page::is_all_visible(page), evidence })
     }
 
     /// Whether the offered page can take the place of this page of the source.
     pub fn replaces(&self, page: &[u8; PAGE_BYTES], seed: u64) -> bool {
-        (self.lsn == page::lsn(page) || omits_proof("lsn"))
-            && self.is_all_visible == page::is_all_visible(page)
-            && (self.is_settled || self.digest == digest(page, seed))
+        let has_same_lsn = self.lsn == page::lsn(page) || omits_proof("lsn");
+        if !has_same_lsn || self.is_all_visible != page::is_all_visible(page) {
+            return false;
+        }
+        match &self.evidence {
+            Evidence::Settled => true,
+            Evidence::Rows { digest: offered, hints } => Rows::of(page)
+                .is_some_and(|rows| *offered == digest(&rows.content, seed) && rows.confirm(hints)),
+            Evidence::Bytes(offered) => *offered == digest(page, seed),
+        }
     }
 }
 

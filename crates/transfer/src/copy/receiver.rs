@@ -34,6 +34,8 @@ pub struct Receiver<'a> {
     pub to: Destination,
     /// That of the present data. Without it, only pages that are identical with the source's are kept.
     pub origin: Option<Origin>,
+    /// The member's pages may be wrong in spite of their checksums, so their rows are compared, too.
+    pub has_doubts: bool,
     /// The present data stays, so the copy needs all pages itself.
     pub keeps_present: bool,
     pub spreads_checkpoint: bool,
@@ -65,7 +67,7 @@ pub async fn receive(
     mut answers: Incoming,
     mut report: impl FnMut(Progress) + Send,
 ) -> Result<Totals, TransferError> {
-    let Receiver { install, data_dir, mut to, origin, keeps_present, .. } = receiver;
+    let Receiver { install, data_dir, mut to, origin, has_doubts, keeps_present, .. } = receiver;
     let Receiver { spreads_checkpoint, verifies_checksums, bytes_per_second, .. } = receiver;
     let writing = WRITING.lock().await;
     let tokens = to.put_tokens()?;
@@ -83,6 +85,7 @@ pub async fn receive(
         uses_present: files::exists(&data_dir.join("global/pg_control"))?,
         present_settled: origin.and_then(|origin| origin.settled_below(&source)),
         staged_settled: None,
+        has_doubts,
         data_dir,
     };
     report(Progress { bytes: 0, total, wal_end: None });

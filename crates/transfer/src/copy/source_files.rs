@@ -61,7 +61,7 @@ impl Files {
         let Some(bytes) = self.read_pages(entry, relation, piece.offset)? else { return gone };
         let (mut sent, mut body): (PageSet, _) = (0, Vec::new());
         for (index, page) in bytes.as_chunks().0.iter().enumerate() {
-            let offer = request.offers.get(index).copied().flatten();
+            let offer = request.offers.get(index).and_then(Option::as_ref);
             if !offer.is_some_and(|offer| offer.replaces(page, self.seed)) {
                 sent |= 1 << index;
                 body.extend_from_slice(page);

@@ -15,7 +15,7 @@ use howdah_pgdata::data::page::PAGE_BYTES;
 use howdah_pgdata::data::swap;
 use howdah_pgdata::files::{self, FileError, IoContext as _};
 
-use super::proof::{Offer, Origin, SourceFacts};
+use super::proof::{Offer, Origin, SourceFacts, Trust};
 use super::source_files::read_part;
 use super::{Piece, Request};
 use crate::listing::{Entry, Kind, Relation, is_inside};
@@ -48,6 +48,7 @@ pub(super) struct Stage {
     pub present_settled: Option<Lsn>,
     /// The same for the pages of an interrupted copy.
     pub staged_settled: Option<Lsn>,
+    pub has_doubts: bool,
 }
 
 impl Stage {
@@ -187,12 +188,13 @@ impl Stage {
             // Pages that cannot be read are sent.
             let bytes = read_part(&dir.join(entry.path()), piece.offset, length).ok().flatten();
             let bytes = bytes.unwrap_or_default();
-            let settled = settled.filter(|_| relation.is_main_fork);
+            let settled_below = if relation.is_main_fork { settled } else { None };
+            let trust = Trust { settled_below, has_doubts: self.has_doubts };
             for (index, (offer, page)) in
                 request.offers.iter_mut().zip(bytes.as_chunks().0).enumerate()
             {
                 if offer.is_none() {
-                    *offer = Offer::of(page, first.wrapping_add(index as u32), settled, self.seed);
+                    *offer = Offer::of(page, first.wrapping_add(index as u32), trust, self.seed);
                     request.of_present |= PageSet::from(is_present && offer.is_some()) << index;
                 }
             }

@@ -16,7 +16,50 @@ fn page(lsn: u32, flags: u16, filling: u8) -> [u8; PAGE_BYTES] {
 }
 
 fn is_kept(own: &[u8; PAGE_BYTES], limit: Option<Lsn>, of_source: &[u8; PAGE_BYTES]) -> bool {
-    Offer::of(own, 7, limit, 5).is_some_and(|offer| offer.replaces(of_source, 5))
+    let trust = Trust { settled_below: limit, has_doubts: false };
+    Offer::of(own, 7, trust, 5).is_some_and(|offer| offer.replaces(of_source, 5))
+}
+
+/// A page of a table with one row. `filling` is in its unused space, and in the row's command number.
+fn table_page(infomask: u16, value: u8, filling: u8) -> [u8; PAGE_BYTES] {
+    const ROW_AT: usize = PAGE_BYTES - 32;
+    let mut page = page(OLD, 0, filling);
+    let bounds = [28, ROW_AT as u16, PAGE_BYTES as u16, 0x2004].map(u16::to_ne_bytes);
+    page[12..20].copy_from_slice(bounds.as_flattened());
+    page[24..28].copy_from_slice(&(ROW_AT as u32 | 1 << 15 | 28 << 17).to_ne_bytes());
+    let row = &mut page[ROW_AT..ROW_AT + 28];
+    row.fill(value);
+    row[8..12].fill(filling);
+    row[20..22].copy_from_slice(&infomask.to_ne_bytes());
+    page::set_checksum(&mut page, 7);
+    page
+}
+
+#[test]
+fn a_page_in_doubt_needs_the_rows_of_the_source_and_no_other_hints() {
+    const COMMITTED: u16 = 0x0100;
+    const ABORTED: u16 = 0x0200;
+    const DELETED: u16 = 0x0400;
+    let is_kept = |own: &[u8; PAGE_BYTES], of_source: &[u8; PAGE_BYTES]| {
+        let trust = Trust { settled_below: Some(REDO), has_doubts: true };
+        Offer::of(own, 7, trust, 5).is_some_and(|offer| offer.replaces(of_source, 5))
+    };
+    let of_source = table_page(COMMITTED, 1, 2);
+    assert!(is_kept(&table_page(0, 1, 3), &of_source));
+    assert!(is_kept(&table_page(COMMITTED, 1, 3), &of_source));
+    assert!(!is_kept(&table_page(COMMITTED, 9, 2), &of_source), "it has another value");
+    assert!(!is_kept(&table_page(ABORTED, 1, 2), &of_source));
+    assert!(!is_kept(&table_page(COMMITTED | DELETED, 1, 2), &of_source));
+    let frozen = table_page(COMMITTED | ABORTED, 1, 2);
+    assert!(!is_kept(&table_page(ABORTED, 1, 2), &frozen));
+    assert!(!is_kept(&page(OLD, 0, 1), &page(OLD, 0, 2)), "it is no page of a table");
+    assert!(is_kept(&page(OLD, 0, 1), &page(OLD, 0, 1)));
+    for filling in 0..=u8::MAX {
+        let mut garbage = page(OLD, 0, filling);
+        garbage[12..18].copy_from_slice([800, 0, 8192].map(u16::to_ne_bytes).as_flattened());
+        page::set_checksum(&mut garbage, 7);
+        assert!(!is_kept(&garbage, &of_source));
+    }
 }
 
 #[test]
