@@ -262,8 +262,6 @@ pub struct Timings {
     pub audit_entry: Duration,
     /// The time limit for writing an operator's command to the log, and again for applying it locally.
     pub operator_proposal: Duration,
-    /// How long a command waits for the response of another member.
-    pub member_response: Duration,
     /// How long the undo of an upgrade waits for the keeper.
     pub keeper_silence: Duration,
     /// How long `switchover` waits for the new leader.
@@ -384,7 +382,6 @@ impl Timings {
             client_keepalive: (ttl / 5).clamp(ms(1000), ms(10_000)),
             audit_entry: ttl,
             operator_proposal: ttl * 2,
-            member_response: ttl,
             keeper_silence: ttl * 4,
             switchover_result: ttl * 6,
             failover_result: ttl * 8,

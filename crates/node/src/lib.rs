@@ -22,7 +22,7 @@ mod tasks;
 mod waiting;
 
 pub use handle::{NodeHandle, NotApplied, Proposer};
-pub use local_commands::{LocalCommand, LocalCommands, PendingCommand};
+pub use local_commands::{LocalCommand, LocalCommands, PendingCommand, TASK_LIMIT};
 pub use long_work::Delay;
 pub use problems::Problems;
 pub use statuses::{OwnLease, StatusStore};

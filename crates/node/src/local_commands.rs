@@ -24,8 +24,9 @@ pub enum LocalCommand {
     Provision { objects: Objects, dry_run: bool, result: oneshot::Sender<TaskResult> },
 }
 
-/// Time limit for a task of another member. To create a database, PostgreSQL copies the template.
-pub(crate) const TASK_LIMIT: Duration = Duration::from_secs(300);
+/// Time limit for a command to another member, which may be busy or have a slow disk. The connection notices a member that has
+/// failed much earlier. To create a database, PostgreSQL copies the template.
+pub const TASK_LIMIT: Duration = Duration::from_secs(300);
 
 /// A command, and the channel on which the control loop reports whether it accepts the command.
 pub type PendingCommand = (LocalCommand, oneshot::Sender<Result<(), LocalRefusal>>);

@@ -17,7 +17,7 @@ impl NodeHandle {
                 .await
                 .map_err(OperationError::RefusedByMember);
         }
-        self.remote(member)?.reinit(self.timings().member_response).await
+        self.remote(member)?.reinit(TASK_LIMIT).await
     }
 
     /// Returns when the member has accepted to restart its PostgreSQL.
@@ -29,7 +29,7 @@ impl NodeHandle {
                 .await
                 .map_err(OperationError::RefusedByMember);
         }
-        self.remote(member)?.restart(self.timings().member_response).await
+        self.remote(member)?.restart(TASK_LIMIT).await
     }
 
     /// Asks the leader to imitate a failure of its machine, for a failover drill. Returns when it has accepted the request.
@@ -41,7 +41,7 @@ impl NodeHandle {
                 .await
                 .map_err(OperationError::RefusedByMember);
         }
-        self.remote(member)?.fail_for_drill(self.timings().member_response).await
+        self.remote(member)?.fail_for_drill(TASK_LIMIT).await
     }
 
     /// Returns when the member is about to replace its agent.
@@ -76,6 +76,6 @@ impl NodeHandle {
         if *member == self.me {
             return self.commands.reload().await;
         }
-        self.remote(member)?.reload(self.timings().member_response).await
+        self.remote(member)?.reload(TASK_LIMIT).await
     }
 }

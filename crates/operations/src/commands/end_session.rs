@@ -77,7 +77,7 @@ impl Perform for EndSession {
             }
             false => {
                 node.remote(&member)?
-                    .end_session(transaction, only_statement, node.timings().member_response)
+                    .end_session(transaction, only_statement, howdah_node::TASK_LIMIT)
                     .await?
             }
         };
