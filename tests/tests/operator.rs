@@ -347,7 +347,8 @@ async fn rolling_restart_switches_over_and_restarts_all_members(
             );
         }
         cluster.configure()?;
-        expect(cluster, 0, &["reload"])?;
+        let text = expect(cluster, 0, &["reload"])?;
+        ensure!(text.ends_with("Next, run `howdah restart --pending --rolling`.\n"), "{text}");
         wait_for("all members need a restart", || async {
             let members = cluster.status().await?.members;
             ensure!(members.iter().all(|it| it.pending_restart.len() == 2), "{members:?}");

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use howdah_core::cluster::operation::Reloaded;
+use howdah_core::message::restart_advice;
 use howdah_rpc::control::ReloadRequest;
 use serde::Serialize;
 
@@ -100,6 +101,12 @@ fn for_people(views: &[ReloadView]) -> String {
         if lists.is_empty() {
             let _ = writeln!(text, "{name}: reloaded; no setting has changed");
         }
+    }
+    let keys: Vec<String> =
+        views.iter().flat_map(|view| view.needs_howdah_restart.iter().cloned()).collect();
+    let restarts_postgres = views.iter().any(|view| !view.needs_restart.is_empty());
+    if let Some(advice) = restart_advice(&keys, restarts_postgres) {
+        let _ = writeln!(text, "Next, {advice}.");
     }
     text
 }

@@ -214,11 +214,8 @@ impl Reloaded {
             self.ignored.iter().cloned().partition(|key| key.ends_with(')'));
         let mut lists = vec![
             ("applied", applied),
-            ("needs a restart of PostgreSQL (`howdah restart`)", self.needs_restart.clone()),
-            (
-                "needs a restart of howdah (`systemctl restart howdah`)",
-                self.needs_howdah_restart.clone(),
-            ),
+            ("needs a restart of PostgreSQL", self.needs_restart.clone()),
+            ("needs a restart of howdah", self.needs_howdah_restart.clone()),
             ("ignored, because only a new cluster uses it (see `howdah edit-config`)", of_cluster),
             ("ignored", with_remedy),
         ];

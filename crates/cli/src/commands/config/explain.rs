@@ -211,7 +211,7 @@ fn for_people(view: &View) -> String {
     let requires = match (view.change_takes, view.needs_postgresql_restart) {
         ("reload", true) => "a reload, and a restart of PostgreSQL",
         ("reload", false) => "a reload",
-        ("restart", _) => "a restart of howdah (`systemctl restart howdah`)",
+        ("restart", _) => "a restart of howdah; `howdah reload` names the command",
         (_, true) => "`howdah edit-config`, and a restart of PostgreSQL",
         _ if view.is_cluster_wide => "`howdah edit-config`",
         _ => "a new cluster",

@@ -17,12 +17,13 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "the configuration of {name} was changed, but not reloaded: {keys}",
             "run `howdah reload {name}`, or take the change back"
         }
-        /// The same, for keys that require a restart. [For most of them](configuration.md#keys), `howdah restart --agents` is enough.
+        /// The same, for [keys that require a restart](configuration.md#keys). The hint names the smallest restart that is enough.
         HowdahRestartNeeded = "howdah_restart_needed", Advice, [PerMember],
         Problem::NotLoaded { member: name, keys, needs_restart: true } => {
+            let advice = crate::message::restart_advice(keys, false).unwrap_or_default();
             let keys = keys.join(", ");
             "the configuration of {name} was changed, and needs a restart of Howdah: {keys}",
-            "on one member at a time, run `systemctl restart howdah && howdah ready --wait 120`, or take the change back"
+            "{advice}, or take the change back"
         }
         /// The same, for files with an error. The member keeps running with the configuration that it has loaded.
         ConfigurationNotLoadable = "configuration_not_loadable", Advice, [PerMember],
