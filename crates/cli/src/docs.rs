@@ -22,7 +22,7 @@ use crate::commands::config::explain::View;
 use crate::commands::doctor::DoctorView;
 use crate::commands::dsn::DsnView;
 use crate::commands::edit_config::EditView;
-use crate::commands::help::GROUPS;
+use crate::commands::help::{FOR_PROGRAMS, GROUPS};
 use crate::commands::init::InitView;
 use crate::commands::reload::ReloadView;
 use crate::commands::version::{MemberVersion, VersionView};
@@ -36,8 +36,8 @@ use crate::output::{history, render, settings};
 
 const HEAD: &str = "# Command line
 
-`howdah --help` shows all commands, and `howdah COMMAND --help` describes one. The
-[JSON documents](#json-documents) follow the commands.
+`howdah --help` lists the commands, except `run`, `chart` and `man`, which programs call.
+`howdah COMMAND --help` describes one. The [JSON documents](#json-documents) follow the commands.
 
 <!-- Generated from the program. To update: UPDATE_DOCS=1 cargo nextest run -p howdah-cli docs -->
 
@@ -70,8 +70,8 @@ pub fn markdown() -> String {
     root.build();
     let mut text = HEAD.to_owned();
     let mut documents = "\n## JSON documents\n\nThe values only show the types.\n".to_owned();
-    for name in GROUPS.iter().flat_map(|(_, names)| names.split(' ')).filter(|name| *name != "help")
-    {
+    let listed = GROUPS.iter().flat_map(|(_, names)| names.split(' '));
+    for name in listed.filter(|name| *name != "help").chain(FOR_PROGRAMS) {
         if let Some(command) = root.find_subcommand(name) {
             describe(&mut text, &mut documents, command, "howdah");
         }

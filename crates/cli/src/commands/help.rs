@@ -13,9 +13,12 @@ pub(crate) const GROUPS: [(&str, &str); 8] = [
     ("Backups and repairs", "backup restore failover reinit recover promote adopt"),
     ("Maintenance", "member upgrade drill pause resume fence unfence flush"),
     ("Access", "pki token rotate-passwords"),
-    ("Installation", "demo init import migrate run proxy ready haproxy pgbouncer chart"),
-    ("This program", "version completions man help"),
+    ("Installation", "demo init import migrate proxy ready haproxy pgbouncer"),
+    ("This program", "version completions help"),
 ];
+
+/// The service, the Helm chart and the packages call these. Only the manual lists them.
+pub(crate) const FOR_PROGRAMS: [&str; 3] = ["run", "chart", "man"];
 
 /// The command line, with the grouped list in place of clap's own.
 pub fn command_line() -> clap::Command {
@@ -50,7 +53,7 @@ mod tests {
             .map(clap::Command::get_name)
             .collect();
         let mut grouped: Vec<&str> =
-            GROUPS.iter().flat_map(|(_, names)| names.split(' ')).collect();
+            GROUPS.iter().flat_map(|(_, names)| names.split(' ')).chain(FOR_PROGRAMS).collect();
         visible.sort_unstable();
         grouped.sort_unstable();
         assert_eq!(grouped, visible);
