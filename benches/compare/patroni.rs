@@ -1,9 +1,12 @@
 //! Patroni with etcd, in quorum mode. The application uses HAProxy.
 
 use std::any::Any;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use howdah_tests::backups::PGBACKREST;
+use howdah_tests::cluster::printed;
 use howdah_tests::net::Net;
 use howdah_tests::{Cluster, Haproxy, Options, Pgbouncer, wait_up_to};
 use serde_json::json;
@@ -81,6 +84,8 @@ impl<const FASTEST: bool> System for Patroni<FASTEST> {
 }
 
 impl<const FASTEST: bool> Recovering for Patroni<FASTEST> {
+    const RESTORES_DELTA: bool = true;
+
     fn options() -> Options {
         Options::default()
     }
@@ -114,6 +119,34 @@ impl<const FASTEST: bool> Recovering for Patroni<FASTEST> {
         let reinitialize =
             || self.patroni.nodes[standby].request("POST", "/reinitialize", Some(&body));
         wait_up_to("Patroni accepts the request", LIMIT, reinitialize).await.map(drop)
+    }
+
+    /// With block-incremental backups, pgBackRest reads only the parts of a file that differ.
+    async fn back_up(&self, primary: usize, store: &Path) -> Result<()> {
+        let show = |name: &str| self.administer(primary, &format!("SHOW {name}"));
+        let (config, script) = (store.join("pgbackrest.conf"), store.join("restore"));
+        let text = format!(
+            "[global]\nrepo1-path={store}/repo\nlock-path={store}\nlog-level-file=off\nrepo1-bundle=y\nrepo1-block=y\ncompress-type=zst\n\
+             process-max=2\nstart-fast=y\narchive-check=n\n[main]\npg1-path={}\npg1-port={}\npg1-socket-path={}\n",
+            show("data_directory")?,
+            show("port")?,
+            show("unix_socket_directories")?,
+            store = store.display(),
+        );
+        let test_env = &self.cluster.test_env;
+        test_env.write_private(&config, &text)?;
+        let pgbackrest = format!("{PGBACKREST} --config={} --stanza=main", config.display());
+        let restore = format!(
+            "for argument; do case $argument in --datadir=*) dir=${{argument#*=}} ;; esac; done\n\
+             exec {pgbackrest} --pg1-path=$dir --delta --type=none restore\n"
+        );
+        test_env.write_private(&script, &restore)?;
+        let method = json!({ "command": format!("sh {}", script.display()), "keep_data": true });
+        let change =
+            json!({ "postgresql": { "create_replica_methods": ["delta"], "delta": method } });
+        self.patroni.nodes[primary].request("PATCH", "/config", Some(&change)).await?;
+        let commands = format!("{pgbackrest} stanza-create && {pgbackrest} backup");
+        printed(test_env.command_in(None, "sh").args(["-c", &commands])).map(drop)
     }
 }
 

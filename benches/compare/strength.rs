@@ -30,6 +30,9 @@ const AFTER_REBOOT: Duration = Duration::from_secs(60);
 const WATCHED_SECONDS: usize = 60;
 
 pub trait Recovering: System {
+    /// Whether it is also measured with [`Self::back_up`].
+    const RESTORES_DELTA: bool = false;
+
     fn options() -> Options;
 
     /// Like [`System::start`], with these directories.
@@ -41,6 +44,11 @@ pub trait Recovering: System {
     async fn help_standby(&self, _standby: usize) -> Result<()> {
         Ok(())
     }
+
+    /// Takes a backup, from which a standby then restores the files that differ.
+    async fn back_up(&self, _primary: usize, _store: &Path) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// In seconds.
@@ -50,6 +58,8 @@ pub struct Strength {
     after_switchover: f64,
     after_failover: f64,
     until_streaming: f64,
+    /// The same with a delta restore from a store that is as slow as the link.
+    with_delta_restore: Option<f64>,
 }
 
 struct Trial<S> {
@@ -192,7 +202,8 @@ impl<S: Recovering> Trial<S> {
     }
 
     /// A standby is down while 1 % of the pages change, and the primary removes the WAL for it.
-    async fn lose_wal(&mut self, net: &Net) -> Result<f64> {
+    /// A backup in `store` is taken afterwards, so that its restore needs no archived WAL.
+    async fn lose_wal(&mut self, net: &Net, store: Option<&Volume>) -> Result<f64> {
         let primary = self.system.wait_until_healthy().await?;
         let standby = (primary + 1) % 3;
         self.write_everywhere(primary).await?;
@@ -214,6 +225,13 @@ impl<S: Recovering> Trial<S> {
             if round >= 20 && self.system.administer(primary, is_lost)? == "0" || round == 60 {
                 break;
             }
+        }
+        let mut _slow_store = None;
+        if let Some(store) = store {
+            self.system.back_up(primary, &store.mount_point).await?;
+            printed(&mut Command::new("sync"))?;
+            forget_cache(&store.mount_point)?;
+            _slow_store = Some(store.limit_reads(READS_PER_SECOND, u64::from(LINK_MEGABITS / 8))?);
         }
         net.limit_rate(u16::try_from(standby + 1)?, Some(LINK_MEGABITS))?;
         let began = Instant::now();
@@ -242,11 +260,18 @@ pub async fn measure<S: Recovering>() -> Result<Strength> {
         (megabytes * 128, 100 / number_from_env("HOT_PERCENT", 100)?.clamp(1, 100));
     let mut trial = Trial { system: Box::pin(S::start_in(cluster)).await?, pages, stride };
     trial.load().await?;
-    let strength = Strength {
+    let mut strength = Strength {
         after_switchover: Box::pin(trial.change_leader(true)).await?,
         after_failover: Box::pin(trial.change_leader(false)).await?,
-        until_streaming: Box::pin(trial.lose_wal(&net)).await?,
+        until_streaming: Box::pin(trial.lose_wal(&net, None)).await?,
+        with_delta_restore: None,
     };
+    if S::RESTORES_DELTA {
+        let test_env = &trial.system.cluster().test_env;
+        let store = Volume::new(&test_env.dir.join("store"), megabytes + 500, test_env.user)?;
+        let store = store.context("loop devices are needed")?;
+        strength.with_delta_restore = Some(Box::pin(trial.lose_wal(&net, Some(&store))).await?);
+    }
     eprintln!("{}: {strength:.1?}", S::NAME);
     (0..3).for_each(|server| trial.kill(server));
     trial.system.cluster().passed();
@@ -264,6 +289,12 @@ pub fn check(own: Strength, of_patroni: Strength) -> bool {
         ),
         ("throughput is back after a failover", own.after_failover, of_patroni.after_failover, 0.2),
         ("a standby that lacks 1 % streams", own.until_streaming, of_patroni.until_streaming, 0.1),
+        (
+            "beside a delta restore, it streams",
+            own.until_streaming,
+            of_patroni.with_delta_restore.unwrap_or_default(),
+            0.5,
+        ),
     ];
     let verdicts = rows.map(|(title, own, theirs, limit)| {
         at_most(
