@@ -43,7 +43,7 @@ dist: ## build the archive, the .deb and the .rpm in target/dist
 	rm -rf target/dist
 	tools/dist target/release/howdah target/dist target/sbom/howdah.cdx.json
 
-docs: ## build the manual as a book with a search, in target/book
+docs: ## build the manual and the book for contributors, in target/book
 	@tools/docs
 
 check: ## run lints, unit tests, golden scripts and a short simulation, for use while editing

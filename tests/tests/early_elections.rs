@@ -1,4 +1,4 @@
-//! The statements of docs/early-elections.md.
+//! The statements of docs/protocol.md on early elections.
 
 // tier: basic
 

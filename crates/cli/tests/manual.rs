@@ -21,9 +21,8 @@ postgresql: { data_dir: /var/lib/howdah/data, bin_dir: /usr/lib/postgresql/15/bi
 const PASSWORD: &str = "raft: { password: q8Zr3Lw0Vn5Tb7Xk2Hd9Fm4Js6Pc1Ya0 }";
 const BUCKET: &str =
     "backup: { destination_path: 's3://a/b', s3_credentials: { inherit_from_iam_role: true } }";
-/// The first keys of examples for Prometheus, Ansible and Kubernetes. The chart has its own test.
-const OTHER_PROGRAMS: [&str; 5] =
-    ["production:", "rule_files:", "scrape_configs:", "- hosts:", "initContainers:"];
+/// The first keys of examples for Rails, Prometheus and Kubernetes. The chart has its own test.
+const OTHER_PROGRAMS: [&str; 3] = ["production:", "scrape_configs:", "initContainers:"];
 
 /// The code blocks in this language, each with its page.
 fn blocks(language: &str) -> Vec<(PathBuf, String)> {

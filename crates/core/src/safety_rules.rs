@@ -2,8 +2,7 @@
 //!
 //! All rules are always on in a release. Only a build with the feature `fault-injection` can switch one
 //! off, for the current thread. In such a build, an agent switches off the rule that `HOWDAH_TEST_RULE_OFF`
-//! names, both when it decides and when it applies the log. S2 to S14, G1 to G3, W1 to W5, B1 to B3, P1, P2, R1 to R3, T1 to T7 and U1 to U5 are rules in docs/protocol.md,
-//! and F1 to F6 in docs/early-elections.md.
+//! names, both when it decides and when it applies the log. S2 to S14, F1 to F6, G1 to G3, W1 to W5, B1 to B3, P1, P2, R1 to R3, T1 to T7 and U1 to U5 are rules in docs/protocol.md.
 
 /// Declares each rule once.
 macro_rules! rules {

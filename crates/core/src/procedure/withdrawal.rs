@@ -1,4 +1,4 @@
-//! A supporter's part in an early election (docs/early-elections.md). When the leader is silent, the supporter's guard
+//! A supporter's part in an early election (docs/protocol.md, "Early elections"). When the leader is silent, the supporter's guard
 //! first agrees to answer it no more, and only then the agent proposes the withdrawal.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Support, the short lease that the guards renew among themselves (docs/early-elections.md). This module reads no clock and
+//! Support, the short lease that the guards renew among themselves (docs/protocol.md, "Early elections"). This module reads no clock and
 //! has no socket, so that the simulation and the model checker can run it, too.
 //!
 //! Each guard has both sides: it sends beats while its member leads, and answers those of another leader.

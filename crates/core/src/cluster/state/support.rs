@@ -1,4 +1,4 @@
-//! The guards that support a lease, as the leader record has them (docs/early-elections.md).
+//! The guards that support a lease, as the leader record has them (docs/protocol.md, "Early elections").
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Support: a second, short lease that the guards renew in memory (docs/early-elections.md).
+//! Support: a second, short lease that the guards renew in memory (docs/protocol.md, "Early elections").
 //!
 //! The leader's guard suspends PostgreSQL when too few supporters answer it. When enough of them have withdrawn their
 //! support, an election can therefore open before the lease in the log has expired.
