@@ -2,6 +2,9 @@
 
 use howdah_pgdata::data::page::PAGE_BYTES;
 
+const FLAGS_AT: usize = 10;
+/// `PD_HAS_FREE_LINES` and `PD_PAGE_FULL`. With an unknown flag, PostgreSQL refuses to read the page.
+const PAGE_HINTS: u16 = 0x0003;
 /// `pd_lower`, `pd_upper` and `pd_special`, and then the version.
 const BOUNDS: std::ops::Range<usize> = 12..20;
 const ITEMS_AT: usize = 24;
@@ -10,6 +13,8 @@ const HAS_ROW: u32 = 1;
 /// `t_cid` matters only to the transaction that has written the row.
 const COMMAND_ID: std::ops::Range<usize> = 8..12;
 const INFOMASK_AT: usize = 20;
+/// `HEAP_MOVED`. In such a row from before PostgreSQL 9.0, a transaction id takes the place of `t_cid`.
+const MOVED: u16 = 0xC000;
 /// `HEAP_COMBOCID`
 const COMBINED_COMMAND_ID: u16 = 0x0020;
 /// `HEAP_XMIN_COMMITTED` and `HEAP_XMIN_INVALID`. Both together are no hint: the row is frozen.
@@ -18,7 +23,7 @@ const XMIN_HINTS: u16 = 0x0300;
 const XMAX_HINTS: u16 = 0x0C00;
 
 pub(super) struct Rows {
-    /// The page with zeros in place of its hints, its unused space, and the first fields of its header.
+    /// The page with zeros in place of its hints, its unused space, its LSN and its checksum.
     pub content: [u8; PAGE_BYTES],
     /// The hint bits of each row.
     pub hints: Vec<u8>,
@@ -38,6 +43,8 @@ impl Rows {
         }
         let items = page.get(ITEMS_AT..items_end)?;
         let mut rows = Self { content: [0; PAGE_BYTES], hints: Vec::new() };
+        let flags = number(page, FLAGS_AT)? & !PAGE_HINTS;
+        rows.content[FLAGS_AT..BOUNDS.start].copy_from_slice(&flags.to_ne_bytes());
         rows.content[BOUNDS].copy_from_slice(&page[BOUNDS]);
         rows.content[ITEMS_AT..items_end].copy_from_slice(items);
         for item in items.as_chunks().0 {
@@ -52,7 +59,9 @@ impl Rows {
             let mask = number(row, INFOMASK_AT)?;
             let is_frozen = mask & XMIN_HINTS == XMIN_HINTS;
             let hints = mask & if is_frozen { XMAX_HINTS } else { XMIN_HINTS | XMAX_HINTS };
-            row[COMMAND_ID].fill(0);
+            if mask & MOVED == 0 {
+                row[COMMAND_ID].fill(0);
+            }
             row[INFOMASK_AT..INFOMASK_AT + 2]
                 .copy_from_slice(&(mask & !hints & !COMBINED_COMMAND_ID).to_ne_bytes());
             rows.hints.push((hints >> 8) as u8);
@@ -60,7 +69,7 @@ impl Rows {
         Some(rows)
     }
 
-    /// Whether these rows have each of `hints`. A missing hint is harmless, but a wrong one hides a row, or shows a deleted one.
+    /// Whether these rows have each of `hints`. PostgreSQL looks up what a missing hint would say, but a wrong one hides a row, or shows a deleted one.
     pub fn confirm(&self, hints: &[u8]) -> bool {
         self.hints.len() == hints.len()
             && self.hints.iter().zip(hints).all(|(own, other)| other & !own == 0)

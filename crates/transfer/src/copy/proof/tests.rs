@@ -40,6 +40,7 @@ fn a_page_in_doubt_needs_the_rows_of_the_source_and_no_other_hints() {
     const COMMITTED: u16 = 0x0100;
     const ABORTED: u16 = 0x0200;
     const DELETED: u16 = 0x0400;
+    const MOVED: u16 = 0x4000;
     let is_kept = |own: &[u8; PAGE_BYTES], of_source: &[u8; PAGE_BYTES]| {
         let trust = Trust { settled_below: Some(REDO), has_doubts: true };
         Offer::of(own, 7, trust, 5).is_some_and(|offer| offer.replaces(of_source, 5))
@@ -52,6 +53,13 @@ fn a_page_in_doubt_needs_the_rows_of_the_source_and_no_other_hints() {
     assert!(!is_kept(&table_page(COMMITTED | DELETED, 1, 2), &of_source));
     let frozen = table_page(COMMITTED | ABORTED, 1, 2);
     assert!(!is_kept(&table_page(ABORTED, 1, 2), &frozen));
+    assert!(!is_kept(&table_page(MOVED, 1, 2), &table_page(MOVED, 1, 3)));
+    for (flags, is_harmless) in [(3_u16, true), (8, false), (0x8000, false)] {
+        let mut flagged = of_source;
+        flagged[10..12].copy_from_slice(&flags.to_ne_bytes());
+        page::set_checksum(&mut flagged, 7);
+        assert_eq!(is_kept(&flagged, &of_source), is_harmless, "{flags}");
+    }
     assert!(!is_kept(&page(OLD, 0, 1), &page(OLD, 0, 2)), "it is no page of a table");
     assert!(is_kept(&page(OLD, 0, 1), &page(OLD, 0, 1)));
     for filling in 0..=u8::MAX {
