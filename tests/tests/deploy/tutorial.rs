@@ -165,7 +165,7 @@ async fn repair(shell: &Shell, application: &SystemdMachine) -> Result<()> {
         "scp postgresql-howdah_*.deb 10.0.0.3:/tmp/howdah.deb; ssh 10.0.0.3 apt-get install -y /tmp/howdah.deb
          howdah member replace n3=10.0.0.3 --install",
     )?;
-    until("howdah doctor", "with another destination, which begins a new archive").await?;
+    until("howdah doctor", "with another path, such as a new subdirectory").await?;
     run(shell, application, "howdah backup enable /var/lib/howdah/backups2 --host n3 --yes")?;
     until("howdah backup list", "Recoverable: since").await?;
     let output = run(shell, application, "howdah edit-config --yes -s postgresql.pg_hba=")?;

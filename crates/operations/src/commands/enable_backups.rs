@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use howdah_backup::pgbackrest::PgBackRest;
-use howdah_backup::store;
+use howdah_backup::{Engine as _, store};
 use howdah_config::sections::backup::BackupConfig;
 use howdah_config::{Config, ConfigError, Finding, StoreTrial};
 use howdah_core::MemberName;
@@ -107,6 +107,7 @@ impl Step {
         let Action::End { keeps } = self.action else {
             for (store, engine, is_first) in self.engines(node, &config?)? {
                 engine.try_store(is_first).await.map_err(|why| unusable(&store, &why))?;
+                require_known_archive(node, &store, &engine).await?;
             }
             return Ok(());
         };
@@ -149,6 +150,27 @@ impl Step {
         }
         Ok(engines)
     }
+}
+
+/// An archive begins only in a new destination, because an empty one may be a volume that is not mounted.
+async fn require_known_archive(
+    node: &NodeHandle,
+    config: &BackupConfig,
+    engine: &PgBackRest,
+) -> Result<(), Diagnostic> {
+    let state = node.state();
+    if store::archive(config, &state).is_none() {
+        return Ok(());
+    }
+    let archives = engine.archives().await.map_err(|why| unusable(config, &why))?;
+    if archives.contains(&store::archive_name(&state)) {
+        return Ok(());
+    }
+    Err(failed(format!(
+        "{} is the present store, but no longer has the archive; mount its volume or, if the archive is lost, name another path, such \
+         as a new subdirectory, to begin a new archive",
+        config.destination
+    )))
 }
 
 fn unusable(store: &BackupConfig, why: &howdah_backup::BackupError) -> Diagnostic {

@@ -1,7 +1,5 @@
 //! `howdah backup enable`.
 
-// tier: gate
-
 use anyhow::{Result, ensure};
 use howdah_tests::backups::{self, S3, SECRET};
 use howdah_tests::{Cluster, Options};
@@ -32,6 +30,13 @@ async fn backups_begin_and_move_without_a_restart_of_postgres() -> Result<()> {
     let directory = backups::directory(&cluster).display().to_string();
     cluster.howdah(&["backup", "enable", &directory, "--file", &file, "--yes"])?;
     ensure!(backups::list(&cluster)?["backups"].as_array().is_some_and(|all| all.len() == 1));
+    let unmounted = format!("{directory}/archive.unmounted");
+    let backups_dir = format!("{directory}/backup");
+    std::fs::rename(&backups_dir, &unmounted)?;
+    let text = refusal(&cluster, &["backup", "enable", &directory, "--file", &file, "--yes"])?;
+    ensure!(text.contains("no longer has the archive"), "{text}");
+    std::fs::remove_dir_all(&backups_dir)?;
+    std::fs::rename(&unmounted, &backups_dir)?;
 
     let s3 = S3::start(&cluster).await?;
     let lines = S3::lines(&cluster)?

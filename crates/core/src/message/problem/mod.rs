@@ -202,7 +202,7 @@ pub const ARCHIVE_MISSING: &str = "the store does not have the archive";
 /// operating system.
 fn store_remedy(cause: &str) -> String {
     let remedy = if cause.contains(ARCHIVE_MISSING) {
-        "mount the store's volume; if the archive is lost, run `howdah backup enable` with another destination, which begins a new archive"
+        "mount the store's volume; if the archive is lost, run `howdah backup enable` with another path, such as a new subdirectory, which begins a new archive"
     } else if cause.contains("Read-only file system") {
         "under systemd, run `systemctl edit howdah` on each member, add the store's directory to `ReadWritePaths=` in the \
          section [Service], and run `systemctl restart howdah`; otherwise, mount its volume for writing"
