@@ -1,6 +1,6 @@
 //! The separate proxies, as the members know them from their requests. None of this is in the replicated log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -112,6 +112,15 @@ impl KnownProxies {
     pub fn of(mut all: Vec<ProxyFacts>) -> Self {
         all.sort_by(|one, other| (one.key(), one.state).cmp(&(other.key(), other.state)));
         all.dedup_by(|later, first| later.key() == first.key());
+        // After a revocation, the proxy is installed again under another name. A revoked one may never have told its port.
+        let running = all.iter().filter(|proxy| proxy.state == ProxyState::Running);
+        let taken: BTreeSet<_> = running
+            .flat_map(|proxy| [proxy.report.port, 0].map(|port| (proxy.host.clone(), port)))
+            .collect();
+        all.retain(|proxy| {
+            proxy.state != ProxyState::Stopped
+                || !taken.contains(&(proxy.host.clone(), proxy.report.port))
+        });
         // The usual end of a proxy must not hide a fault.
         all.sort_by_key(|proxy| (proxy.state == ProxyState::Stopped, proxy.is_fine()));
         let count = all.len();
@@ -121,5 +130,30 @@ impl KnownProxies {
 
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stopped_proxy_is_forgotten_when_another_has_its_place() {
+        let proxy = |name: &str, host: &str, port, state| ProxyFacts {
+            name: name.into(),
+            host: host.into(),
+            state,
+            report: ProxySelfReport { port, ..ProxySelfReport::default() },
+        };
+        let known = KnownProxies::of(vec![
+            proxy("new", "a", 5000, ProxyState::Running),
+            proxy("old", "a", 5000, ProxyState::Stopped),
+            proxy("revoked", "a", 0, ProxyState::Stopped),
+            proxy("other port", "a", 6000, ProxyState::Stopped),
+            proxy("other host", "b", 5000, ProxyState::Stopped),
+            proxy("silent", "a", 5000, ProxyState::Silent),
+        ]);
+        let names = Vec::from_iter(known.first.iter().map(|proxy| proxy.name.as_str()));
+        assert_eq!(names, ["silent", "new", "other host", "other port"]);
     }
 }
