@@ -20,10 +20,22 @@ pub(crate) const GROUPS: [(&str, &str); 8] = [
 /// The service, the Helm chart and the packages call these. Only the manual lists them.
 pub(crate) const FOR_PROGRAMS: [&str; 3] = ["run", "chart", "man"];
 
+/// Lets the commands that ask no question accept `--yes`, so that a script need not know which ones do.
+fn accepting_yes(command: clap::Command) -> clap::Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(accepting_yes);
+    }
+    if command.get_arguments().any(|arg| arg.get_id() == "yes") {
+        return command;
+    }
+    command.arg(clap::Arg::new("yes").long("yes").hide(true).action(clap::ArgAction::SetTrue))
+}
+
 /// The command line, with the grouped list in place of clap's own.
 pub fn command_line() -> clap::Command {
     // A width of 0 turns the line breaks off.
-    let command = Cli::command().term_width(crate::output::wrap::columns().unwrap_or(0));
+    let command =
+        accepting_yes(Cli::command()).term_width(crate::output::wrap::columns().unwrap_or(0));
     let mut list = String::new();
     for (heading, names) in GROUPS {
         let _ = writeln!(list, "\n {heading}");
@@ -42,6 +54,16 @@ pub fn command_line() -> clap::Command {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_command_accepts_yes() {
+        command_line().debug_assert();
+        for line in
+            ["howdah member replace n2 --yes", "howdah pause --yes", "howdah fence n1 --yes"]
+        {
+            command_line().try_get_matches_from(line.split(' ')).expect(line);
+        }
+    }
 
     #[test]
     fn each_command_is_in_one_group() {

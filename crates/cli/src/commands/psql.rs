@@ -31,12 +31,15 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
             "-c names Howdah's configuration; options for psql follow after `--`: howdah psql -- -c 'SELECT 1'",
         );
     }
-    if args.args.iter().any(|arg| is_option(arg, 'd', "--d")) {
+    let mut psql_args = args.args.clone();
+    let database = take_database(&mut psql_args);
+    if psql_args.iter().any(|arg| is_option(arg, 'd', "--d")) {
         let text = "psql's option -d would replace the address of the server; write it before `--`: howdah psql -d NAME";
         return Err(Failure::Usage(text.to_owned()));
     }
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let mut target = target(global, &status, &args.target)?;
+    target.dbname = database.unwrap_or(target.dbname);
     let mut psql = Command::new("psql");
     if var_os("PGSSLMODE").is_some() && args.target.sslrootcert.is_none() {
         target.verification = None;
@@ -62,8 +65,17 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         // Only this user and root can read the environment.
         psql.env("PGPASSWORD", password.reveal());
     }
-    let error = psql.arg("-d").arg(dsn::render(DsnFormat::Libpq, &target)).args(&args.args).exec();
+    let error = psql.arg("-d").arg(dsn::render(DsnFormat::Libpq, &target)).args(psql_args).exec();
     Err(Failure::Error(format!("cannot start psql ({error}); install the PostgreSQL client")))
+}
+
+/// Removes `-d NAME` from psql's arguments, and returns the name. A connection string stays, because it names a server.
+fn take_database(args: &mut Vec<String>) -> Option<String> {
+    let at = args.iter().position(|arg| arg == "-d")?;
+    if args.get(at + 1)?.contains(['=', ':']) {
+        return None;
+    }
+    args.drain(at..at + 2).next_back()
 }
 
 /// Whether the user has chosen another role than the superuser, or has a password that psql finds.
@@ -131,7 +143,19 @@ fn use_socket(psql: &mut Command, target: &mut Target, config: &Config, owner: &
 
 #[cfg(test)]
 mod tests {
-    use super::{is_option, names_role};
+    use super::{is_option, names_role, take_database};
+
+    #[test]
+    fn only_the_name_of_a_database_is_taken_from_the_arguments() {
+        let taken = |line: &str| {
+            let mut args = line.split(' ').map(str::to_owned).collect();
+            (take_database(&mut args), args.join(" "))
+        };
+        assert_eq!(taken("-At -d shop -c x"), (Some("shop".into()), "-At -c x".into()));
+        for line in ["-d host=a", "-d postgres://a", "-d", "-c x"] {
+            assert_eq!(taken(line), (None, line.into()));
+        }
+    }
 
     #[test]
     fn only_the_option_names_a_database() {
