@@ -228,6 +228,10 @@ pub fn access_in_dir(dir: &Path, scope: Option<&str>) -> Result<Access, Failure>
         howdah_pki::TlsStoreError::Expired { path } => {
             format!("--keys: {} has expired; {}", path.display(), how_to_renew(dir))
         }
+        why if why.is_missing_file() => format!(
+            "--keys or HOWDAH_KEYS: {why}; if your keys are lost, run `howdah pki issue admin NAME --dir /etc/howdah/tls --out DIR` as \
+             root on a member, and copy DIR here"
+        ),
         why => format!("--keys: {why}"),
     });
     let store = store.map_err(Failure::Usage)?;

@@ -71,6 +71,13 @@ pub(super) fn run(global: &Global, args: &RunArgs) -> Result<u8, Failure> {
             renewal.authority().map_err(|why| usage(&format!("tls.ca_key: {why}")))?;
         }
         (Ok(Access::Tls(store)), _) => warn(&config.check_certificates(&store)),
+        (Err(why), _) if why.is_missing_file() => {
+            return Err(usage(&format!(
+                "tls: {why}; if this member's keys are lost, run `howdah member replace {} --install` as root on another member, which \
+                 keeps the data",
+                config.name
+            )));
+        }
         (access, _) => drop(access.map_err(|why| usage(&format!("tls: {why}")))?),
     }
     let options = GuardOptions {

@@ -47,6 +47,12 @@ pub enum TlsStoreError {
     Expired { path: PathBuf },
 }
 
+impl TlsStoreError {
+    pub fn is_missing_file(&self) -> bool {
+        matches!(self, Self::File(FileError::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound)
+    }
+}
+
 /// The loaded certificates and the TLS configurations made from them.
 #[derive(Debug)]
 pub struct Loaded {

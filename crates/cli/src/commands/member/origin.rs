@@ -61,7 +61,8 @@ impl Origin {
         own.or_else(|| self.local_config.clone()).or(newest).ok_or_else(|| {
             let dir = self.dir.display();
             Failure::Refused(format!(
-                "{dir} contains no member's {CONFIG}; name one with --like FILE"
+                "{dir} contains no member's {CONFIG}; run the command as root on a member, which needs no such directory, or name a \
+                 file with --like"
             ))
         })
     }

@@ -12,7 +12,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         SlotRetainsWal = "slot_retains_wal", ErrorOnLeader, [PerMember, EndsSlowly],
         Problem::SlotRetainsWal { slot: name, retained_mb: size } => {
             "the inactive replication slot {name} retains {size} MB of WAL, and will soon be lost or fill the volume",
-            "start the member or program that uses it; if none does, run \
+            "start the member or program that uses it; a member that copies its data needs only time; if nothing needs it, run \
              `howdah psql -m {member} -- -c \"SELECT pg_drop_replication_slot('{name}')\"`"
         }
         /// It retains more than half of `max_slot_wal_keep_size`, or more than the free space, although its consumer is
