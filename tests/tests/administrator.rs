@@ -24,6 +24,7 @@ async fn check_restored(member: &Member, parameters: &[(&str, &str)]) -> Result<
     .await
 }
 
+// tier: deploy
 #[tokio::test]
 async fn changes_by_hand_are_undone() -> Result<()> {
     let mut cluster = Cluster::healthy("by-hand", Options::synchronous("quorum", true)).await?;

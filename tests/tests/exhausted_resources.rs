@@ -45,7 +45,7 @@ async fn postgresql_is_overloaded_or_hangs() -> Result<()> {
     cluster.check_logs()
 }
 
-// tier: gate
+// tier: deploy
 #[tokio::test]
 async fn the_workload_causes_at_most_one_failover() -> Result<()> {
     let mut cluster = Cluster::new("workload", Options::default())?;

@@ -52,6 +52,7 @@ struct Pools {
     _proxy: SeparateProxy,
 }
 
+// tier: deploy
 #[tokio::test]
 async fn applications_continue_while_members_fail() -> Result<()> {
     if !Pool::are_installed() {

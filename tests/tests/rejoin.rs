@@ -60,7 +60,7 @@ async fn members_lose_or_change_their_files() -> Result<()> {
 }
 
 /// n1 has its data on its own volume.
-// tier: gate
+// tier: deploy
 #[tokio::test]
 async fn a_rewind_waits_for_room_and_uses_that_of_a_dropped_table() -> Result<()> {
     let mut cluster = Cluster::new("rewind-room", Options::default())?;

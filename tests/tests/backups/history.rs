@@ -81,7 +81,7 @@ async fn restores_to_random_moments_contain_exactly_the_earlier_commits() -> Res
 }
 
 /// The backup is that of a primary, whose data contains `standby.signal` and the paths of its member.
-// tier: gate deploy
+// tier: deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn after_the_loss_of_all_machines_a_new_cluster_has_all_but_the_last_seconds() -> Result<()> {
     let mut old = Cluster::new("lost", options(3))?;

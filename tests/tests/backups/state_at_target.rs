@@ -12,6 +12,7 @@ use super::{ROWS, cluster_with, insert, options, query_private_server, restore, 
 
 const IN_SHOP: &str = "SELECT datconnlimit FROM pg_database WHERE datname = 'shop'";
 
+// tier: deploy
 #[tokio::test]
 async fn a_database_is_back_whether_its_drop_had_begun_or_not() -> Result<()> {
     let cluster = cluster_with("dropped", 2, &[]).await?;
@@ -70,6 +71,7 @@ async fn restored_data_has_its_subscriptions_disabled_until_an_operator_decides(
     .await
 }
 
+// tier: deploy
 #[tokio::test]
 async fn a_closed_cluster_admits_no_client_until_it_is_resumed() -> Result<()> {
     let cluster = cluster_with("closed", 2, &[]).await?;
@@ -105,6 +107,7 @@ async fn a_closed_cluster_admits_no_client_until_it_is_resumed() -> Result<()> {
     cluster.check_logs()
 }
 
+// tier: deploy
 #[tokio::test]
 async fn a_copy_runs_no_jobs_and_leaves_out_what_its_machine_lacks() -> Result<()> {
     let old = cluster_with("original", 1, &[]).await?;
@@ -141,6 +144,7 @@ async fn a_copy_runs_no_jobs_and_leaves_out_what_its_machine_lacks() -> Result<(
     new.check_logs()
 }
 
+// tier: deploy
 #[tokio::test]
 async fn more_replication_origins_than_by_default_are_restored() -> Result<()> {
     let cluster = cluster_with("origins", 1, &[]).await?;
@@ -203,6 +207,7 @@ async fn empty_pages_are_found_in_a_backup_and_in_a_member() -> Result<()> {
     cluster.check_logs()
 }
 
+// tier: deploy
 #[tokio::test]
 async fn a_drill_does_not_wait_for_a_prepared_transaction() -> Result<()> {
     let dcs = ", postgresql: { parameters: { max_prepared_transactions: 1 } }".to_owned();

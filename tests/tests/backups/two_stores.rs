@@ -137,7 +137,7 @@ fn configure_stores(cluster: &mut Cluster, dirs: &[&str]) -> Result<()> {
     cluster.howdah(&["restart", "--agents", "--yes"]).map(drop)
 }
 
-// tier: gate deploy
+// tier: deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn stores_are_added_exchanged_outdated_and_removed() -> Result<()> {
     let mut cluster = with_little_wal("changes", 1)?;

@@ -217,6 +217,7 @@ async fn a_member_with_checksums_equals_a_base_backup() -> Result<()> {
     run_cases("catch-up", true, 4).await
 }
 
+// tier: deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_checksums_equals_a_base_backup() -> Result<()> {
     run_cases("catch-up-plain", false, 1).await

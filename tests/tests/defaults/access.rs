@@ -68,6 +68,7 @@ async fn each_proxy_judges_a_client_by_the_lines_of_its_server() -> Result<()> {
     cluster.check_logs()
 }
 
+// tier: deploy
 #[tokio::test]
 async fn the_lines_of_existing_data_become_the_first_settings() -> Result<()> {
     const RULES: &str = "SELECT string_agg(user_name[1] || ' ' || auth_method, ', ' ORDER BY line_number) \
@@ -112,6 +113,7 @@ async fn the_lines_of_existing_data_become_the_first_settings() -> Result<()> {
 }
 
 /// PgBouncer relies on this report.
+// tier: deploy
 #[tokio::test]
 async fn the_server_reports_its_search_path() -> Result<()> {
     let cluster = Cluster::healthy("search-path", Options::default()).await?;

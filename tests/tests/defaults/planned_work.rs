@@ -102,6 +102,7 @@ async fn large_ones_are_not_moved_by_a_rolling_restart(cluster: &Cluster) -> Res
 }
 
 /// The catalog claims another version, as it would after an upgrade of all machines' libraries.
+// tier: deploy
 #[tokio::test]
 async fn a_new_leader_rebuilds_indexes_of_another_collation_before_it_opens_their_database()
 -> Result<()> {

@@ -3,7 +3,7 @@
 //! The settings are taken from the file that each way produces, and put on the members of this test, whose network can be cut.
 //! Other tests run each way with its own machines.
 
-// tier: gate
+// tier: deploy
 // needs: helm
 
 use std::collections::BTreeMap;

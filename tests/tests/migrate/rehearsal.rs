@@ -27,6 +27,7 @@ const VIEWS: &str = r#"CREATE TABLE U&"eintr\00E4ge" AS SELECT timestamptz '2026
     CREATE MATERIALIZED VIEW latest AS SELECT last_day() WITH NO DATA;
     CREATE MATERIALIZED VIEW days AS SELECT at::date AS day FROM U&"eintr\00E4ge"; REFRESH MATERIALIZED VIEW latest"#;
 
+// tier: deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn all_errors_are_listed_and_the_rest_arrives_as_its_users_see_it() -> Result<()> {
     let cluster = cluster("migrate-rehearsal", 1).await?;

@@ -13,6 +13,7 @@ use super::{curl, in_repository, json, until_shown};
 
 const TAG: &str = "<img src=x onerror=alert(1)>";
 
+// tier: deploy
 #[tokio::test]
 async fn each_state_is_accessible_and_fits_the_window() -> Result<()> {
     let env = TestEnv::new("pages")?;

@@ -12,6 +12,7 @@ use nix::sys::signal::Signal;
 
 use super::{get, json, until_shown};
 
+// tier: deploy
 #[tokio::test]
 async fn archiver_consumer_and_standby_that_hang_are_named() -> Result<()> {
     let mut cluster = Cluster::new("progress", Options::asynchronous())?;

@@ -71,6 +71,7 @@ async fn end_a_blocking_session(cluster: &Cluster, browser: &Browser) -> Result<
     browser.shows("#headline", "Accepting writes").await.map(drop)
 }
 
+// tier: deploy
 #[tokio::test]
 async fn page_of_the_command_line_acts_and_outlives_its_member() -> Result<()> {
     let mut cluster = Cluster::healthy("ui", Options::default()).await?;

@@ -49,7 +49,7 @@ fn program(cluster: &Cluster, leader: &Member, name: &str, role: &str) -> Comman
     command
 }
 
-// tier: gate deploy
+// tier: deploy
 // versions: deploy
 #[tokio::test]
 async fn each_level_permits_its_statements_and_no_others() -> Result<()> {

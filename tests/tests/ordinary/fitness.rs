@@ -1,7 +1,5 @@
 //! Faults of a standby that only the application would notice, after a failover.
 
-// tier: gate deploy
-
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::process::Command;

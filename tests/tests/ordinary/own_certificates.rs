@@ -1,7 +1,5 @@
 //! Certificates of the user's CA, for clients and for the server.
 
-// tier: gate deploy
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,8 +1,6 @@
 //! The third promise of docs/safety.md for what applications do. A seed draws statements, backups that are interrupted, and jumps of the
 //! clock. Each restore must then give each table of each database as it was at the target, with intact indexes.
 
-// tier: gate deploy
-
 mod history;
 mod interrupted;
 mod restores;

@@ -2,7 +2,7 @@
 //!
 //! `CASES` cases run on one cluster, with the seeds from `SEED` on.
 
-// tier: gate
+// tier: deploy
 // versions: deploy
 
 use std::io::{BufRead as _, BufReader};
