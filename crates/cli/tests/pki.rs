@@ -107,3 +107,20 @@ fn invalid_keys_are_reported_before_connecting() {
     assert_eq!(code, 64, "{output}");
     assert!(output.contains("nowhere/ca.crt"), "{output}");
 }
+
+#[test]
+fn the_machine_of_a_proxy_shows_its_certificates_and_those_of_its_user() {
+    let dir = tempfile::tempdir().unwrap();
+    for words in ["pki init --scope demo", "pki issue viewer app", "pki issue admin alice"] {
+        run(dir.path(), words);
+    }
+    let keys = dir.path().join("pki/app").display().to_string();
+    let file = format!(
+        "scope: demo\nraft: {{members: [10.0.0.1]}}\nproxy: {{read_write: '127.0.0.1:5000'}}\n\
+         tls: {{ca: {keys}/ca.crt, cert: {keys}/tls.crt, key: {keys}/tls.key}}\n"
+    );
+    std::fs::write(dir.path().join("proxy.yml"), file).unwrap();
+    let status = run(dir.path(), "pki status -c proxy.yml --keys pki/alice");
+    assert!(status.contains("viewer app") && status.contains("admin alice"), "{status}");
+    assert!(run(dir.path(), "pki ca -c proxy.yml").contains("BEGIN CERTIFICATE"));
+}

@@ -103,7 +103,7 @@ pub struct PkiRenewArgs {
 
 #[derive(Debug, Args)]
 pub struct PkiStatusArgs {
-    /// Certificates, or directories with *.crt files (default: those in the configuration)
+    /// Certificates, or directories with *.crt files (default: those in the configuration and, except on a member, those of --keys)
     #[arg(value_name = "PATH")]
     pub paths: Vec<PathBuf>,
 }

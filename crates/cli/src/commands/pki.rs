@@ -29,6 +29,24 @@ pub(super) fn init(global: &Global, args: &PkiInitArgs) -> Result<u8, Failure> {
     print_written(global, &args.dir, &[CA_CERT, CA_KEY])
 }
 
+/// Where the member or the separate proxy on this machine gets its certificates.
+struct OwnCertificates {
+    scope: String,
+    password: Option<howdah_config::Secret>,
+    tls: Option<Paths>,
+}
+
+impl OwnCertificates {
+    fn load(global: &Global) -> Result<Self, Failure> {
+        if let Some(proxy) = crate::proxy_machine::on_this_machine(global) {
+            return Ok(Self { scope: proxy.scope, password: proxy.password, tls: proxy.tls });
+        }
+        let (config, _) =
+            Config::load(&config_file(global)).map_err(|why| Failure::Usage(why.to_string()))?;
+        Ok(Self { scope: config.scope, password: config.raft.password, tls: config.tls })
+    }
+}
+
 pub(super) fn ca(global: &Global, args: &PkiCaArgs) -> Result<u8, Failure> {
     let usage = |why: &dyn std::fmt::Display| Failure::Usage(why.to_string());
     let derive = |scope: &str, password: &str| {
@@ -41,9 +59,9 @@ pub(super) fn ca(global: &Global, args: &PkiCaArgs) -> Result<u8, Failure> {
                 files::read_secret(file).map_err(|why| usage(&why))?.trim_end_matches(['\r', '\n']),
             )?
         } else {
-            let (config, _) = Config::load(&config_file(global)).map_err(|why| usage(&why))?;
-            match (&config.raft.password, &config.tls) {
-                (Some(password), _) => derive(&config.scope, password.reveal())?,
+            let OwnCertificates { scope, password, tls } = OwnCertificates::load(global)?;
+            match (password, tls) {
+                (Some(password), _) => derive(&scope, password.reveal())?,
                 (None, Some(paths)) => files::read_certificates(&paths.ca).map_err(error)?,
                 (None, None) => {
                     return Err(Failure::Refused("this member has no certificates".to_owned()));
@@ -183,12 +201,7 @@ pub(super) fn status(global: &Global, args: &PkiStatusArgs) -> Result<u8, Failur
         files.extend(certificates_in(path)?);
     }
     if args.paths.is_empty() {
-        let (config, _) =
-            Config::load(&config_file(global)).map_err(|why| Failure::Usage(why.to_string()))?;
-        let tls = config
-            .tls
-            .ok_or_else(|| Failure::Refused("the configuration has no section `tls`".to_owned()))?;
-        files.extend([tls.cert, tls.ca]);
+        files = certificates_of_machine(global)?;
     }
     let now = wall_clock();
     let mut views = Vec::new();
@@ -209,6 +222,20 @@ pub(super) fn status(global: &Global, args: &PkiStatusArgs) -> Result<u8, Failur
     };
     output::print(&output::render(global.output, &views, table)?)?;
     Ok(if views.iter().all(|view| view.state == "good") { DONE } else { REFUSED })
+}
+
+/// Those of the member or the proxy. Other machines than members add those of --keys, and then need no configuration.
+fn certificates_of_machine(global: &Global) -> Result<Vec<PathBuf>, Failure> {
+    let own = OwnCertificates::load(global).and_then(|own| {
+        let missing = || Failure::Refused("the configuration has no section `tls`".to_owned());
+        own.tls.map(|tls| vec![tls.cert, tls.ca]).ok_or_else(missing)
+    });
+    match &global.keys {
+        Some(dir) if Config::load(&config_file(global)).is_err() => {
+            Ok([own.unwrap_or_default(), certificates_in(dir)?].concat())
+        }
+        _ => own,
+    }
 }
 
 fn certificates_in(path: &Path) -> Result<Vec<PathBuf>, Failure> {

@@ -81,7 +81,7 @@ impl Report {
     pub fn text(&self) -> String {
         let mut text = String::new();
         if self.rescues.is_empty() {
-            text += "No member has saved WAL of lost transactions\n";
+            text += "No member has saved WAL of lost transactions. Only a former leader that has returned can show them.\n";
         }
         for rescue in &self.rescues {
             let complete = rescue.unread.is_empty() && rescue.left_out.is_empty();
