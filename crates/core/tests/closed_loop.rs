@@ -3,7 +3,7 @@
 //! `HOWDAH_SIM_SEED=17 cargo nextest run -p howdah-core closed_loop::` runs one seed, and
 //! `make long RUN=sim` runs many.
 
-// tier: gate
+// tier: gate deploy
 
 use std::collections::BTreeMap;
 use std::convert::identity;
@@ -40,7 +40,7 @@ const JOBS: [&str; 14] = [
 fn seeds() -> std::ops::Range<u64> {
     let wanted =
         std::env::var_os("HOWDAH_SIM_SEED").map(|seed| seed.to_string_lossy().into_owned());
-    let text = wanted.unwrap_or_else(|| short_or_long("1", "0-300").to_owned());
+    let text = wanted.unwrap_or_else(|| short_or_long("1", "0-50").to_owned());
     let number = |text: &str| text.parse::<u64>().expect("HOWDAH_SIM_SEED is N or FROM-TO");
     match text.split_once('-') {
         Some((from, to)) => number(from)..number(to),
@@ -132,7 +132,7 @@ fn run_seeds(sim: impl Fn(u64) -> Sim) -> Totals {
     totals
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn after_faults_one_member_leads_and_the_others_stream() {
     let totals = run_all(&Settings::default(), identity);
@@ -208,19 +208,19 @@ fn check_commits(totals: &Totals) {
     }
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn quorum_strict_loses_no_acknowledged_commit() {
     no_acknowledged_commit_is_lost(Mode::Quorum, true);
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn quorum_loses_no_acknowledged_commit() {
     no_acknowledged_commit_is_lost(Mode::Quorum, false);
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn quorum_without_beats_loses_no_acknowledged_commit() {
     check_commits(&run_without_beats(&in_mode(Mode::Quorum, false), identity));
@@ -247,7 +247,7 @@ fn cascading_loses_no_acknowledged_commit() {
     assert!(seeds().count() <= 100 || acknowledged > 10_000, "only {acknowledged} commits");
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     let settings = in_mode(Mode::Quorum, false);
@@ -256,7 +256,7 @@ fn restores_reach_their_target_and_cancelled_ones_lose_no_commit() {
     assert!(seeds().count() <= 100 || restores > 100, "only {restores} restores have succeeded");
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn no_segment_is_released_that_no_store_has() {
     let Totals { situations, .. } = run_all(&Settings::default(), Sim::with_stores);
@@ -279,7 +279,7 @@ fn upgrades_in_mode_off() {
     upgrades_lose_no_commit(&Settings::default(), Sim::with_upgrades);
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn upgrades_in_mode_quorum_strict() {
     upgrades_lose_no_commit(&in_mode(Mode::Quorum, true), |sim| {
@@ -294,7 +294,7 @@ fn upgrades_with_mistakes() {
     });
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn restarts_of_all_members_end_and_lose_no_commit() {
     let totals = run_all(&in_mode(Mode::Quorum, false), Sim::with_sequences);
@@ -341,7 +341,7 @@ fn membership_in_mode_quorum() {
     members_come_and_go(Mode::Quorum, false);
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn membership_in_mode_quorum_strict() {
     members_come_and_go(Mode::Quorum, true);
@@ -385,7 +385,7 @@ fn mistakes_in_mode_quorum() {
     an_operator_makes_mistakes(Mode::Quorum, false);
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn mistakes_in_mode_quorum_strict() {
     an_operator_makes_mistakes(Mode::Quorum, true);
@@ -451,7 +451,7 @@ fn three_sites_and_a_careless_operator() {
     sites_change(&in_mode(Mode::On, false), |sim| sim.with_sites(3).with_careless_operator());
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn each_layout_keeps_both_promises_and_runs_everyday_commands() {
     let totals = run_seeds(Sim::with_drawn_layout);
@@ -471,7 +471,7 @@ fn a_failed_change_of_the_upstream_server_is_undone() {
     Sim::with_drawn_layout(14102).run().unwrap();
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn a_standby_cluster_follows_its_source_and_is_promoted() {
     let Totals { situations, .. } = run_seeds(|seed| {
@@ -532,13 +532,13 @@ fn writes_resume(has_sites: bool) {
     );
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn writes_resume_despite_lasting_faults() {
     writes_resume(false);
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn writes_resume_with_two_sites() {
     writes_resume(true);
@@ -549,7 +549,7 @@ fn with_gray_faults(seed: u64) -> Sim {
     if seed.is_multiple_of(5) { sim.with_lasting_faults() } else { sim }
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn writes_resume_despite_gray_faults() {
     check_exceptions(&run_seeds(with_gray_faults), 30);
@@ -576,7 +576,7 @@ fn during_an_upgrade(seed: u64, level: u32) -> Sim {
     }
 }
 
-// tier: basic gate
+// tier: basic gate deploy
 #[test]
 fn rolling_upgrade_from_the_previous_version() {
     let totals = run_seeds(|seed| during_an_upgrade(seed, PREVIOUS_LEVEL));

@@ -24,12 +24,12 @@ fn settings(synchronous_mode: Mode, synchronous_mode_strict: bool) -> Settings {
 /// The first seed to try. Without some rules, only few seeds fail, and to try all seeds before them would take minutes.
 fn first_seed(name: &str) -> u64 {
     match name {
-        "nonce" => 2390,
-        "barrier" => 2640,
+        "nonce" => 2430,
+        "barrier" => 2690,
         "data_id" => 430,
-        "promise" => 400,
-        "running_server" => 1245,
-        "guard_answer_required" => 380,
+        "promise" => 520,
+        "running_server" => 1675,
+        "guard_answer_required" => 520,
         "best_data" => 160,
         "restore_decided" => 140,
         "restore_id" => 880,

@@ -41,6 +41,7 @@ fn survives_every_deviation(scenario: Scenario, synchronous_mode: Mode) {
     assert!(explorer.runs > 2500, "only {} runs", explorer.runs);
 }
 
+// tier: deploy
 #[test]
 fn clusters_survive_every_deviation() {
     let next = AtomicUsize::new(0);

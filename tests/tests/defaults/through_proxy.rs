@@ -140,6 +140,7 @@ fn proxy_to(server: SocketAddr) -> Result<(Proxy, SocketAddr)> {
     Ok((proxy, address))
 }
 
+// tier: deploy
 #[tokio::test]
 async fn nobody_gets_in_more_easily_than_directly() -> Result<()> {
     let cluster = Cluster::new("through-proxy", Options::default())?;

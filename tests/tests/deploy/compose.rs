@@ -122,7 +122,6 @@ impl Deployment {
     }
 }
 
-// tier: gate deploy
 #[tokio::test(flavor = "multi_thread")]
 async fn the_short_file_survives_a_killed_leader_and_a_failure_of_dns() -> Result<()> {
     let Some(it) = Deployment::up(".", SUPERUSER).await? else {

@@ -117,6 +117,7 @@ fn start_proxy(cluster: &Cluster) -> Result<(SeparateProxy, String)> {
     Ok((proxy, page))
 }
 
+// tier: deploy
 #[tokio::test]
 async fn page_follows_a_failover_and_only_operators_act() -> Result<()> {
     let options = Options { extra: format!("tags: {{ note: '{TAG}' }}\n"), ..Options::default() };

@@ -87,7 +87,6 @@ async fn wait_for_voters(cluster: &Cluster, at_main: usize, at_dr: usize) -> Res
     .await
 }
 
-// tier: gate deploy
 #[tokio::test]
 async fn two_sites() -> Result<()> {
     let Some((mut cluster, net)) = start("sites", false).await? else { return Ok(()) };

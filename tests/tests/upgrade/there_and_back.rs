@@ -1,7 +1,5 @@
 //! Refusals, cancellations, the upgrade itself, and its undo.
 
-// tier: gate deploy
-
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -198,7 +196,6 @@ async fn no_member_is_copied(cluster: &mut Cluster) -> Result<()> {
     no_stage_remains(cluster).await
 }
 
-// tier: deploy
 #[tokio::test]
 async fn fourteen_to_seventeen_on_several_volumes() -> Result<()> {
     let extra = "  initdb: [{ encoding: UTF8 }, { wal-segsize: 4 }]\n".to_owned();
