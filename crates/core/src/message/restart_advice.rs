@@ -1,7 +1,7 @@
 //! The command that puts a changed configuration in force.
 
 /// The guard reads these keys and sections, and it continues to run when the agent restarts.
-const OF_GUARD: [&str; 12] = [
+const OF_GUARD: [&str; 11] = [
     "scope",
     "name",
     "witness",
@@ -12,7 +12,6 @@ const OF_GUARD: [&str; 12] = [
     "vip",
     "raft",
     "postgresql.data_dir",
-    "postgresql.bin_dir",
     "postgresql.config_dir",
 ];
 
