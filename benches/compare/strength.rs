@@ -233,12 +233,15 @@ impl<S: Recovering> Trial<S> {
             forget_cache(&store.mount_point)?;
             _slow_store = Some(store.limit_reads(READS_PER_SECOND, u64::from(LINK_MEGABITS / 8))?);
         }
-        net.limit_rate(u16::try_from(standby + 1)?, Some(LINK_MEGABITS))?;
+        let node = u16::try_from(standby + 1)?;
+        net.limit_rate(node, Some(LINK_MEGABITS))?;
         let began = Instant::now();
         self.system.restart(standby)?;
         self.system.help_standby(standby).await?;
         self.until_streaming(primary, standby).await?;
-        Ok(began.elapsed().as_secs_f64())
+        let seconds = began.elapsed().as_secs_f64();
+        net.limit_rate(node, None)?;
+        Ok(seconds)
     }
 }
 
