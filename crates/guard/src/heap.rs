@@ -9,3 +9,17 @@ pub fn release_free_pages() {
         nix::libc::malloc_trim(0);
     }
 }
+
+/// After a large block was freed, glibc raises the amount that it keeps at the end of each thread's heap, where
+/// [`release_free_pages`] does not reach. The buffers of one copy would then remain for good. Any fixed amount prevents this.
+pub fn fix_kept_amount() {
+    #[cfg(target_env = "gnu")]
+    {
+        /// The default of glibc.
+        const KEPT_BYTES: nix::libc::c_int = 128 << 10;
+        // SAFETY: takes no pointer, and glibc holds its lock while it stores the value.
+        unsafe {
+            nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, KEPT_BYTES);
+        }
+    }
+}
