@@ -105,7 +105,8 @@ impl<const FASTEST: bool> Recovering for Patroni<FASTEST> {
     async fn set_parameter(&self, primary: usize, name: &str, value: &str) -> Result<()> {
         let primary = &self.patroni.nodes[primary];
         let change = json!({ "postgresql": { "parameters": { name: value } } });
-        primary.request("PATCH", "/config", Some(&change)).await?;
+        let patch = || primary.request("PATCH", "/config", Some(&change));
+        wait_up_to("Patroni accepts the change", LIMIT, patch).await?;
         wait_up_to("the parameter is in force", LIMIT, || async {
             ensure!(primary.psql(&format!("SHOW {name}"))? == value);
             Ok(())
@@ -144,7 +145,8 @@ impl<const FASTEST: bool> Recovering for Patroni<FASTEST> {
         let method = json!({ "command": format!("sh {}", script.display()), "keep_data": true });
         let change =
             json!({ "postgresql": { "create_replica_methods": ["delta"], "delta": method } });
-        self.patroni.nodes[primary].request("PATCH", "/config", Some(&change)).await?;
+        let patch = || self.patroni.nodes[primary].request("PATCH", "/config", Some(&change));
+        wait_up_to("Patroni accepts the change", LIMIT, patch).await?;
         let commands = format!("{pgbackrest} stanza-create && {pgbackrest} backup");
         printed(test_env.command_in(None, "sh").args(["-c", &commands])).map(drop)
     }
