@@ -231,8 +231,11 @@ fn certificates_of_machine(global: &Global) -> Result<Vec<PathBuf>, Failure> {
         own.tls.map(|tls| vec![tls.cert, tls.ca]).ok_or_else(missing)
     });
     match &global.keys {
-        Some(dir) if Config::load(&config_file(global)).is_err() => {
-            Ok([own.unwrap_or_default(), certificates_in(dir)?].concat())
+        Some(dir) if global.config.is_none() && !config_file(global).exists() => {
+            certificates_in(dir)
+        }
+        Some(dir) if crate::proxy_machine::on_this_machine(global).is_some() => {
+            Ok([own?, certificates_in(dir)?].concat())
         }
         _ => own,
     }
