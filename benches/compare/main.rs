@@ -3,7 +3,8 @@
 //! Each system has three servers in network namespaces, of which one standby confirms each commit. Each of the `RUNS` (5)
 //! creates a cluster, and injects each fault once. `SYSTEMS` and `FAULTS` select those whose names contain one of their
 //! words, such as `Howdah,default`. Howdah and Patroni are also measured with an application that has a pool, and under
-//! load, as "busy". The "faults" `maintenance` and `strength` have their own modules. The exit code is 1 if Howdah loses a write, has two primaries, does not recover, or exceeds a limit.
+//! load, as "busy". The "faults" `maintenance` and `strength` have their own modules. The exit code is 1 if Howdah loses a write,
+//! has two primaries, does not recover, or exceeds a limit, and if a failed run leaves a limit unchecked.
 
 mod auto_failover;
 mod by_hand;
@@ -109,7 +110,7 @@ fn compare_strength() -> bool {
     }
     match (of::<howdah::Howdah>(), of::<patroni::Patroni<false>>()) {
         (Some(Ok(own)), Some(Ok(of_patroni))) => strength::check(own, of_patroni),
-        (own, _) => !matches!(own, Some(Err(_))),
+        (own, of_patroni) => !matches!(own, Some(Err(_))) && !matches!(of_patroni, Some(Err(_))),
     }
 }
 

@@ -161,6 +161,9 @@ impl Results {
             if let Some(((own, _), (theirs, _))) = outages {
                 let title = format!("{}, relative to \"{other}\"", fault.name());
                 all_are_met &= limit.check(&title, own.div_duration_f64(theirs));
+            } else if self.failed_runs(other) > 0 && self.outage(howdah, fault).is_some() {
+                println!("{}: NOT CHECKED, because \"{other}\" has failed", fault.name());
+                all_are_met = false;
             }
         }
         let mut report = |text: String, is_met: bool| {
