@@ -273,6 +273,10 @@ async fn of_proxy(
                 let remedy = "start the members, let this machine through their firewall, or correct the addresses";
                 Some(finding("raft.members", format!("no member answers ({why})"), remedy, false))
             }
+            Err(Unreached::Servers(servers)) => {
+                let what = format!("this machine does not reach PostgreSQL on {}", servers.join(", "));
+                Some(finding("proxy", what, "let it through the firewall of these members", false))
+            }
         },
     });
     Ok(findings)

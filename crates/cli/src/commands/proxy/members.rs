@@ -1,4 +1,4 @@
-//! Tries whether the members accept a proxy.
+//! Tries whether the members accept a proxy, and whether it reaches their servers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,8 +6,9 @@ use std::time::Duration;
 use howdah_config::SeparateProxyConfig;
 use howdah_pki::Role;
 use howdah_rpc::channel::root_cause;
-use howdah_rpc::control::RoutesRequest;
+use howdah_rpc::control::{RouteServer, RoutesRequest};
 use howdah_rpc::known_members::KnownMembers;
+use tokio::net::TcpStream;
 
 use crate::client::Endpoints;
 use crate::proxy_machine::access;
@@ -18,6 +19,24 @@ pub(crate) enum Unreached {
     /// A member has answered that it does not accept the certificate.
     Rejected(String),
     NoAnswer(String),
+    /// The members answer, but these servers, which run, take no connection from here.
+    Servers(Vec<String>),
+}
+
+async fn try_servers(servers: &[RouteServer]) -> Result<(), Unreached> {
+    let failure = async |server: &RouteServer| {
+        let connection = TcpStream::connect(&server.address);
+        let why = match tokio::time::timeout(ANSWER_LIMIT, connection).await {
+            Ok(Ok(_)) => return None,
+            Ok(Err(why)) => why.kind().to_string(),
+            Err(_) => "no answer".to_owned(),
+        };
+        Some(format!("{} at {} ({why})", server.member, server.address))
+    };
+    let running = servers.iter().filter(|server| server.serves);
+    let failures = futures::future::join_all(running.map(failure)).await;
+    let unreached = Vec::from_iter(failures.into_iter().flatten());
+    if unreached.is_empty() { Ok(()) } else { Err(Unreached::Servers(unreached)) }
 }
 
 /// Asks for the routes as the proxy does at its start.
@@ -31,7 +50,7 @@ pub(crate) async fn try_members(config: &SeparateProxyConfig) -> Result<(), Unre
     let ask = async |address: &String| {
         let mut client = endpoints.client(address).map_err(Unreached::NoAnswer)?;
         match tokio::time::timeout(ANSWER_LIMIT, client.routes(RoutesRequest::default())).await {
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(routes)) => Ok(routes.into_inner().servers),
             Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => Err(
                 Unreached::Rejected(format!("{address} rejects this proxy: {}", status.message())),
             ),
@@ -42,8 +61,36 @@ pub(crate) async fn try_members(config: &SeparateProxyConfig) -> Result<(), Unre
         }
     };
     let results = futures::future::join_all(addresses.iter().map(ask)).await;
-    let rank = |result: &Result<(), Unreached>| {
+    let rank = |result: &Result<_, Unreached>| {
         (result.is_err(), matches!(result, Err(Unreached::NoAnswer(_))))
     };
-    results.into_iter().min_by_key(rank).unwrap_or(Ok(()))
+    let servers = results.into_iter().min_by_key(rank).transpose()?;
+    try_servers(&servers.unwrap_or_default()).await
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::{TcpListener, TcpSocket};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_running_server_that_takes_no_connection_is_named() {
+        let open = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let closed = TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let (open_at, closed_at) = (open.local_addr().unwrap(), closed.local_addr().unwrap());
+        let servers = [("n1", open_at, true), ("n2", closed_at, false), ("n3", closed_at, true)];
+        let servers = servers.map(|(member, address, serves)| RouteServer {
+            member: member.to_owned(),
+            address: address.to_string(),
+            serves,
+            ..RouteServer::default()
+        });
+        assert!(try_servers(&servers[..2]).await.is_ok());
+        let Err(Unreached::Servers(named)) = try_servers(&servers).await else {
+            panic!("n3 is not named");
+        };
+        assert_eq!(named, [format!("n3 at {closed_at} (connection refused)")]);
+    }
 }
