@@ -323,8 +323,7 @@ async fn start_node(
 }
 
 async fn release_free_memory() {
-    const INTERVAL: Duration = Duration::from_secs(30);
-    howdah_guard::heap::fix_kept_amount();
+    const INTERVAL: Duration = Duration::from_secs(10);
     loop {
         tokio::time::sleep_until(howdah_node::clock::next_tick(INTERVAL)).await;
         howdah_guard::heap::release_free_pages();

@@ -10,16 +10,14 @@ pub fn release_free_pages() {
     }
 }
 
-/// After a large block was freed, glibc raises the amount that it keeps at the end of each thread's heap, where
-/// [`release_free_pages`] does not reach. The buffers of one copy would then remain for good. Any fixed amount prevents this.
-pub fn fix_kept_amount() {
+/// By default, glibc gives threads heaps of their own, whose ends [`release_free_pages`] does not reach. The buffers of one copy
+/// would remain there for good. Call this before the first thread starts.
+///
+/// Threads seldom meet at the lock of the one heap: each has a cache of small blocks, and the proxy relays without allocating.
+pub fn share_among_threads() {
     #[cfg(target_env = "gnu")]
-    {
-        /// The default of glibc.
-        const KEPT_BYTES: nix::libc::c_int = 128 << 10;
-        // SAFETY: takes no pointer, and glibc holds its lock while it stores the value.
-        unsafe {
-            nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, KEPT_BYTES);
-        }
+    // SAFETY: takes no pointer, and glibc holds its lock while it stores the value.
+    unsafe {
+        nix::libc::mallopt(nix::libc::M_ARENA_MAX, 1);
     }
 }

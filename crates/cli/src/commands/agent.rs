@@ -32,6 +32,7 @@ pub struct StartedAgentArgs {
 }
 
 pub(super) fn run(global: &Global, args: &StartedAgentArgs) -> Result<u8, Failure> {
+    howdah_guard::heap::share_among_threads();
     let (config, _) =
         Config::load(&config_file(global)).map_err(|error| Failure::Usage(error.to_string()))?;
     let log = log_to_stderr(args.agent.log_format, &config.log)?;
