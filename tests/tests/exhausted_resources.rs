@@ -93,6 +93,18 @@ async fn full_volume_of_a_standby_does_not_affect_other_members(
 ) -> Result<()> {
     let (full, leader) = (0, 1);
     cluster.make_leader(leader).await?;
+    let spare = volume.mount_point.join("spare");
+    std::fs::write(&spare, vec![0; 32 << 20])?;
+    volume.fill()?;
+    std::fs::remove_file(spare)?;
+    cluster.members[leader].psql("CHECKPOINT")?;
+    let redo = "SELECT redo_lsn FROM pg_control_checkpoint()";
+    let of_leader = cluster.members[leader].psql(redo)?;
+    wait_for("the nearly full standby no longer needs old WAL", || async {
+        ensure!(cluster.members[full].psql(&format!("SELECT ({redo}) >= '{of_leader}'"))? == "t");
+        Ok(())
+    })
+    .await?;
     volume.fill()?;
     cluster.members[leader]
         .psql("CREATE TABLE much AS SELECT g, repeat('x', 500) FROM generate_series(1, 60000) g")?;

@@ -77,11 +77,12 @@ const OUTSIDE: [&str; 9] = [
     "pg_tblspc",
 ];
 /// Errors of the WAL receiver.
-const OF_RECEIVER: [&str; 6] = [
+const OF_RECEIVER: [&str; 7] = [
     "could not connect to the primary server",
     "streaming replication receiver",
     "could not start WAL streaming",
     "could not receive ",
+    "could not write to file \"pg_wal/",
     "terminating walreceiver due to timeout",
     "database system identifier differs",
 ];

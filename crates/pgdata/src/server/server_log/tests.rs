@@ -95,6 +95,10 @@ fn only_wal_that_does_not_fit_is_blamed_on_the_data() {
         (format!("{invalid}\n{ended}\n{password}"), Some(("password", false))),
         (ended.to_owned(), None),
         (
+            "FATAL:  could not write to file \"pg_wal/xlogtemp.1320\": No space left on device".into(),
+            Some(("No space left", false)),
+        ),
+        (
             "FATAL:  could not start WAL streaming: ERROR:  replication slot \"howdah_n2\" does not exist".into(),
             Some(("howdah_n2", false)),
         ),

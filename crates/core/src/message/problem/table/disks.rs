@@ -9,7 +9,7 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         Problem::Volume { volume: files, path, state: VolumeState::NearlyFull { free_mb: free, total_mb: total, largest } } => {
             let _largest = largest.as_ref().map(|(what, mb)| format!("; {what} takes {mb} MB")).unwrap_or_default();
             "the volume of {files} ({path}) has only {free} MB of {total} MB free{_largest}",
-            "free some space, or enlarge the volume; PostgreSQL stops when it is full"
+            "free some space outside pg_wal, or enlarge the volume; PostgreSQL stops when it is full"
         }
         /// The kernel has usually remounted it after an I/O error.
         VolumeReadOnly = "volume_read_only", ErrorOnLeader, [PerMember],

@@ -25,8 +25,8 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         /// See [A standby does not stream](troubleshooting.md#a-standby-does-not-stream).
         NotStreaming = "not_streaming", Warning, [StageOf(NotReplicating)], Problem::NotStreaming(cause) => {
             "PostgreSQL cannot stream from the leader ({cause})",
-            "check that this member can reach the leader's postgresql.connect_address, and that their passwords and \
-             certificates match; if the error concerns this member's data, run `howdah reinit {member}`"
+            "unless its volume is full, check that this member can reach the leader's postgresql.connect_address, and that their \
+             passwords and certificates match; if the error concerns this member's data, run `howdah reinit {member}`"
         }
         /// PostgreSQL reports a stream, but its position has not moved for 15 s. The member serves no readers through the
         /// proxy, and does not count as ready to take over.
