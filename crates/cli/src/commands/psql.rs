@@ -65,6 +65,12 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         // Only this user and root can read the environment.
         psql.env("PGPASSWORD", password.reveal());
     }
+    if target.username.is_empty() && !has_own_login(args, "") {
+        crate::output::warn(
+            "psql logs in with your user name, because Howdah's certificate is no login for PostgreSQL; name a role with -U, \
+             or run this as root on the leader, which needs no password",
+        );
+    }
     let error = psql.arg("-d").arg(dsn::render(DsnFormat::Libpq, &target)).args(psql_args).exec();
     Err(Failure::Error(format!("cannot start psql ({error}); install the PostgreSQL client")))
 }
