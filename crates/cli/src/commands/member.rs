@@ -20,6 +20,7 @@ use crate::args::Global;
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
 use crate::output;
+use crate::own_files::scratch_dir;
 use files::{NewMember, Running};
 
 #[derive(Debug, clap::Subcommand)]
@@ -81,9 +82,9 @@ pub struct FileArgs {
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub site: Option<String>,
     /// Install and start the member through ssh, and wait until it is ready, instead of printing the command
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long)]
     pub install: bool,
-    /// Check everything, and write nothing
+    /// Check everything, with --install also the new machine, and change nothing
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -213,8 +214,18 @@ fn member_at(global: &Global, address: &str) -> Result<Endpoints, Failure> {
     Ok(Endpoints { addresses: vec![address.to_owned()], ..client::endpoints(global)? })
 }
 
-async fn carry_out(global: &Global, args: &FileArgs, new: NewMember) -> Result<FilesView, Failure> {
-    if !args.dry_run {
+async fn carry_out(
+    global: &Global,
+    args: &FileArgs,
+    mut new: NewMember,
+) -> Result<FilesView, Failure> {
+    // The check of a machine needs the files, even in a dry run.
+    let scratch = (args.dry_run && args.install).then(scratch_dir).transpose();
+    let scratch = scratch.map_err(Failure::io("cannot create a temporary directory"))?;
+    if let Some(scratch) = &scratch {
+        new.installation.dir = scratch.path().to_owned();
+    }
+    if args.install || !args.dry_run {
         new.write()?;
     }
     if !args.install {
@@ -224,6 +235,9 @@ async fn carry_out(global: &Global, args: &FileArgs, new: NewMember) -> Result<F
     new.view.warnings.iter().for_each(|warning| output::warn(warning));
     let machine = [new.installation];
     remote::check(&machine, Purpose::NewMachine)?;
+    if args.dry_run {
+        return Ok(FilesView { install: None, ..new.view });
+    }
     remote::install(&machine, Purpose::NewMachine)?;
     until_ready(global, &new.address, new.view).await
 }
@@ -314,7 +328,9 @@ async fn replace(
             FilesView { name: member.name, ..FilesView::default() },
         )
         .await;
-    } else if old.state != MemberState::Unreachable {
+    }
+    let is_running = old.state != MemberState::Unreachable;
+    if is_running && !args.files.dry_run {
         return Err(Failure::Refused(format!(
             "{name} is still running; stop Howdah there, and repeat the command after some seconds, or use `howdah member add` with \
              another name and then `howdah member remove {name}`"
@@ -323,7 +339,13 @@ async fn replace(
     let outlook = site::outlook(status, (&member.name, member.is_witness), &args.files);
     let mut new = plan(global, &args.files, reached, member).await?;
     new.view.outlook = Some(outlook);
-    carry_out(global, &args.files, new).await
+    let view = carry_out(global, &args.files, new).await?;
+    if is_running {
+        return Err(Failure::Refused(format!(
+            "{name} is still running; all other preconditions are met, so it can be replaced once it is down"
+        )));
+    }
+    Ok(view)
 }
 
 fn for_people(view: &FilesView) -> String {
@@ -334,7 +356,7 @@ fn for_people(view: &FilesView) -> String {
     }
     let (Some(dir), Some(like), Some(install)) = (&view.dir, &view.like, &view.install) else {
         return match view.dry_run {
-            true => format!("All preconditions are met; {name} was not added.\n"),
+            true => format!("All preconditions are met for {name}; nothing was changed.\n"),
             false => format!("{name} may join. Start Howdah there; `howdah list` then shows it.\n"),
         };
     };
