@@ -88,7 +88,8 @@ async fn a_proxy_is_known_and_remembers_the_members() -> Result<()> {
     let machine = Machine::of(&cluster);
     machine.install()?;
     let proxy = machine.start()?;
-    wait_for_output(&cluster, &["list"], "Proxy app at 127.0.0.1: reaches each server").await?;
+    wait_for_output(&cluster, &["list"], "Proxy app at 127.0.0.1: reaches each running server")
+        .await?;
     let dsn = machine.dsn()?;
     ensure!(dsn.contains("clients-ca.crt"), "{dsn}");
     a_dry_run_names_a_long_transaction(&cluster).await?;
@@ -99,7 +100,8 @@ async fn a_proxy_is_known_and_remembers_the_members() -> Result<()> {
     let machine = Machine::of(&cluster);
     let proxy = machine.start()?;
     wait_for("the proxy finds the other members", || ready(machine.connect(&dsn))).await?;
-    wait_for_output(&cluster, &["list"], "Proxy app at 127.0.0.1: reaches each server").await?;
+    wait_for_output(&cluster, &["list"], "Proxy app at 127.0.0.1: reaches each running server")
+        .await?;
 
     cluster.howdah(&["token", "revoke", "--certificate", "app"])?;
     wait_for_output(&cluster, &["doctor"], "reject the proxy app at 127.0.0.1").await?;

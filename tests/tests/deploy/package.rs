@@ -102,6 +102,11 @@ async fn install(shell: &mut Shell) -> Result<()> {
     shell.run(&format!(
         "for _ in $(seq 100); do {howdah} member replace n3 --dry-run && break; sleep 0.5; done"
     ))?;
+    shell.expect(
+        &format!("{howdah} member replace n3 --install --dry-run"),
+        "nothing was changed",
+    )?;
+    shell.run("on 3 '[ ! -e /etc/howdah ]'")?;
     shell.expect(&format!("{howdah} member replace n3 --install"), "n3 is installed and ready")?;
     // It has lost only its keys.
     shell.run("on 3 'systemctl stop howdah; rm -r /etc/howdah/tls'")?;
@@ -154,7 +159,7 @@ async fn application_machine(shell: &Shell, system: &str, net: &Net) -> Result<(
     );
     shell.run(&line)?;
     shell.expect("on 4 'journalctl -u howdah-proxy'", "paused PgBouncer")?;
-    shell.expect("on 1 'howdah list'", "Proxy app at 10.77.4.2: reaches each server")?;
+    shell.expect("on 1 'howdah list'", "Proxy app at 10.77.4.2: reaches each running server")?;
     // No attempt to connect is refused while the service restarts.
     shell.run(
         r#"on 4 '(systemctl restart howdah-proxy; touch /root/restarted) &

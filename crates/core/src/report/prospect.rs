@@ -29,10 +29,10 @@ impl ClusterReport {
         match down[..] {
             [] => prospect.to_string(),
             [name] => format!(
-                "{name} is still down; start it, or run `howdah member replace {name}`. Only then does this hold:\n{prospect}"
+                "{name} is still down; start it, or run `howdah member replace {name}`. When it is back:\n{prospect}"
             ),
             _ => format!(
-                "{} are still down; start them, or run `howdah member replace` for each. Only then does this hold:\n{prospect}",
+                "{} are still down; start them, or run `howdah member replace` for each. When they are back:\n{prospect}",
                 list(down)
             ),
         }

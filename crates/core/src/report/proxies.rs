@@ -75,7 +75,7 @@ impl ClusterReport {
                 format!("does not reach {}", crate::text::list(unreached))
             }
             ProxyState::Running if !proxy.report.version.is_empty() => {
-                "reaches each server".to_owned()
+                "reaches each running server".to_owned()
             }
             state => state.name().to_owned(),
         };

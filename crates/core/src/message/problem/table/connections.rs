@@ -77,13 +77,13 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         ProxyCutOff = "proxy_cut_off", Error, [PerCluster],
         Problem::Proxy { proxy, fault: ProxyFault::MissesLeader(leader, cause) } => {
             "the proxy {proxy} cannot reach the leader {leader} ({cause})",
-            "let that machine through the firewall, to the ports of PostgreSQL and of gRPC on each member"
+            "let that machine through the firewall, to the ports of PostgreSQL and of gRPC on each member, by default 5432 and 7432"
         }
         /// Its applications would be cut off after a failover.
         ProxyCannotFollow = "proxy_cannot_follow", Warning, [PerCluster],
         Problem::Proxy { proxy, fault: ProxyFault::MissesStandby(standby, cause) } => {
             "the proxy {proxy} cannot reach {standby}, which may become the leader ({cause})",
-            "let that machine through the firewall, to the ports of PostgreSQL and of gRPC on each member"
+            "let that machine through the firewall, to the ports of PostgreSQL and of gRPC on each member, by default 5432 and 7432"
         }
         /// It keeps calling with a certificate that an administrator has revoked.
         ProxyRevoked = "proxy_revoked", Error, [PerCluster], Problem::Proxy { proxy, fault: ProxyFault::Revoked } => {
