@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use howdah_rpc::control::FailoverRequest;
 use howdah_tests::checks::{lost, open_sessions, start_writer, wait_for_ack_after};
+use howdah_tests::cluster::printed;
 use howdah_tests::faults::fault::crash_each_leader;
 use howdah_tests::process::KillOnDrop;
 use howdah_tests::seeded_rng::SeededRng;
@@ -30,6 +31,34 @@ async fn a_volume_is_full_read_only_or_missing() -> Result<()> {
     cluster.configure()?;
     cluster.start_all().await?;
     ask!(cluster with &volume, full_volume_of_a_standby_does_not_affect_other_members, leader_with_a_full_volume_is_replaced_and_rejoins, leader_with_a_read_only_volume_is_replaced, leader_with_a_missing_volume_is_replaced_and_creates_no_data);
+    cluster.check_own_logs()
+}
+
+// tier: gate
+#[tokio::test]
+async fn an_operator_can_truncate_on_a_volume_without_a_free_block() -> Result<()> {
+    let mut cluster = Cluster::new("truncate", Options { members: 1, ..Options::default() })?;
+    let at = cluster.members[0].dir.join("volume");
+    let Some(volume) = Volume::new(&at, 600, cluster.test_env.user)? else {
+        return cluster.check_logs();
+    };
+    cluster.members[0].data = at.join("data");
+    cluster.configure()?;
+    cluster.start_all().await?;
+    let member = &cluster.members[0];
+    member
+        .psql("CREATE TABLE much (id int PRIMARY KEY, line text); INSERT INTO much VALUES (1)")?;
+    wait_for("the reserve exists", || async {
+        ensure!(at.join("data.reserve").metadata()?.len() >= 64 << 20);
+        Ok(())
+    })
+    .await?;
+    volume.fill()?;
+    ensure!(member.psql("TRUNCATE much").is_err(), "the volume is not full");
+    let mut psql = cluster.command();
+    psql.arg("--config").arg(member.dir.join("howdah.yml"));
+    printed(psql.args(["psql", "--", "-Xc", "TRUNCATE much"]))?;
+    ensure!(member.psql("SELECT count(*) FROM much")? == "0", "the row is still there");
     cluster.check_own_logs()
 }
 

@@ -5,8 +5,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use howdah_agent::upkeep::room;
 use howdah_config::Config;
 use howdah_core::report::ClusterReport;
+use howdah_core::status::MemberReport;
 use nix::unistd::{Uid, User, geteuid};
 
 use super::dsn::{local_config, target};
@@ -38,6 +40,12 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         return Err(Failure::Usage(text.to_owned()));
     }
     let status = client::reach(&client::endpoints(global)?).await?.status;
+    let wanted = status.members.iter().filter(|member| is_wanted(member, &args.target));
+    if wanted.clone().all(|member| !member.admits_clients) {
+        for MemberReport { name, reason, .. } in wanted {
+            crate::output::warn(&format!("{name} admits no clients now: {reason}"));
+        }
+    }
     let mut target = target(global, &status, &args.target)?;
     target.dbname = database.unwrap_or(target.dbname);
     let mut psql = Command::new("psql");
@@ -50,6 +58,9 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         let superuser = &config.postgresql.authentication.superuser;
         if let Some(owner) = owner(&config).filter(|_| !has_own_login(args, &superuser.username)) {
             target.username.clone_from(&superuser.username);
+            if let Err(why) = room::before_operator(&config.postgresql.data_dir) {
+                crate::output::warn(&format!("cannot use the reserve of the full volume: {why}"));
+            }
             match is_local(&status, &args.target, &config) {
                 true => use_socket(&mut psql, &mut target, &config, &owner),
                 false => password.clone_from(&superuser.password),
@@ -129,10 +140,11 @@ fn owner(config: &Config) -> Option<Owner> {
 fn is_local(status: &ClusterReport, args: &TargetArgs, config: &Config) -> bool {
     let own =
         status.members.iter().find(|member| member.name == config.name && member.admits_clients);
-    args.proxy.is_none()
-        && own.is_some_and(|own| {
-            args.member.as_ref().map_or(args.role.matches(own), |name| *name == own.name.0)
-        })
+    args.proxy.is_none() && own.is_some_and(|own| is_wanted(own, args))
+}
+
+fn is_wanted(member: &MemberReport, args: &TargetArgs) -> bool {
+    args.member.as_ref().map_or(args.role.matches(member), |name| *name == member.name.0)
 }
 
 /// On the socket, the owner becomes the superuser without a password.
