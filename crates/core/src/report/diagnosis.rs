@@ -201,6 +201,11 @@ impl ClusterReport {
         }
         if member.fenced {
             found.push(Problem::Fenced);
+        } else if self.is_standby_without_room(member) {
+            found.retain(|other| {
+                !matches!(other, Problem::JobFails { .. } | Problem::NoRoomForCopy)
+            });
+            found.push(Problem::StandbyWithoutRoom);
         } else if let Some(problem) = self.delay_problem(member) {
             found.push(problem);
         } else if !member.leads()

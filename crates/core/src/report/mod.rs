@@ -3,6 +3,7 @@
 mod cluster;
 mod diagnosis;
 mod failback;
+mod full_volumes;
 mod new_defaults;
 pub mod overview;
 mod prospect;

@@ -17,6 +17,8 @@ use crate::text::plain;
 const RECENT: Duration = Duration::from_secs(3600);
 const NO_WRITES: &str = "Not accepting writes";
 const NO_FAILOVER: &str = "A failover may not help, so Howdah does not start one.";
+const ALL_FULL: &str = "The volumes of all servers are full, so writes resume only when you free space; follow \"All disks \
+                        are full\" in docs/troubleshooting.md.";
 
 struct Writer<'a> {
     view: &'a ClusterView<'a>,
@@ -46,6 +48,11 @@ pub(crate) fn summary(
     let (headline, mut details, outlook, command) = writer.parts(situation);
     if matches!(situation, Situation::Paused | Situation::NoCandidate | Situation::MembersDown(_)) {
         details.extend(writer.further_errors(*situation == Situation::Paused));
+    }
+    if matches!(situation, Situation::CommitsWait(_) | Situation::NotWritable(_))
+        && report.are_all_servers_full()
+    {
+        details.push(ALL_FULL.to_owned());
     }
     details.extend(writer.recent_failover());
     details.extend(writer.read_only_databases());

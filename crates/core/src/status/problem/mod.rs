@@ -411,6 +411,7 @@ pub enum Problem {
         state: String,
         reason: String,
     },
+    StandbyWithoutRoom,
     PendingRestart(Vec<String>),
     ReplayBehind {
         bytes: u64,

@@ -45,6 +45,12 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
             "not replicating ({state}): {reason}",
             "Howdah is retrying; if this takes longer than a minute, read `howdah logs {member}`"
         }
+        /// The leader has room, but this standby has none for the WAL up to the statement that has freed it.
+        StandbyWithoutRoom = "standby_without_room", Warning, [StageOf(NotReplicating)], Problem::StandbyWithoutRoom => {
+            "PostgreSQL cannot start, because its volume is full",
+            "enlarge the volume, or let {member} copy the leader's data: stop Howdah there, delete its data directory, and start \
+             Howdah; do this on one standby at a time"
+        }
         PendingRestart = "pending_restart", Warning, [PerMember, LaterInPlannedWork], Problem::PendingRestart(changes) => {
             let changes = changes.join(", ");
             "parameters need a restart of PostgreSQL: {changes}",

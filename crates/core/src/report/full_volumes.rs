@@ -1,0 +1,84 @@
+//! What full volumes mean for the cluster.
+
+use super::ClusterReport;
+use crate::cluster::activity::job::Job;
+use crate::status::problem::{Volume, VolumeState};
+use crate::status::{MemberReport, Problem, Reported};
+
+/// With less than a WAL segment, a standby cannot continue.
+const SEGMENT_MB: u64 = 16;
+
+fn problems(member: &MemberReport) -> impl Iterator<Item = &Problem> {
+    member.problems.iter().filter_map(Reported::known)
+}
+
+/// `None` unless the volume of its data or of its WAL is nearly full.
+fn free_mb(member: &MemberReport) -> Option<u64> {
+    let free_mb = |problem: &Problem| match problem {
+        Problem::Volume {
+            volume: Volume::Data | Volume::Wal,
+            state: VolumeState::NearlyFull { free_mb, .. },
+            ..
+        } => Some(*free_mb),
+        _ => None,
+    };
+    problems(member).filter_map(free_mb).min()
+}
+
+impl ClusterReport {
+    /// The remedy deletes the standby's data, so the leader must accept writes, and have room.
+    pub(super) fn is_standby_without_room(&self, member: &MemberReport) -> bool {
+        let has_room = |leader: &MemberReport| leader.leads() && free_mb(leader).is_none();
+        let is_start =
+            |problem: &Problem| matches!(problem, Problem::JobFails { job: Job::Start, .. });
+        self.not_writable.is_none()
+            && self.members.iter().any(has_room)
+            && free_mb(member).is_some_and(|free_mb| free_mb < SEGMENT_MB)
+            && problems(member).any(is_start)
+    }
+
+    /// No failover and no standby can then end an outage.
+    pub(super) fn are_all_servers_full(&self) -> bool {
+        !self.members.is_empty() && self.members.iter().all(|member| free_mb(member).is_some())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::MemberRole;
+    use crate::text::Diagnostic;
+
+    fn full(free_mb: u64) -> Problem {
+        let state = VolumeState::NearlyFull { free_mb, total_mb: 1000, largest: None };
+        Problem::Volume { volume: Volume::Data, path: "/data".into(), state }
+    }
+
+    fn fails(job: Job) -> Problem {
+        Problem::JobFails { job, count: 5, cause: Diagnostic("it has ended".into()) }
+    }
+
+    #[test]
+    fn only_a_stuck_standby_of_a_leader_with_room_is_to_give_up_its_data() {
+        for (of_leader, of_standby, expected) in [
+            (vec![], vec![full(0), fails(Job::Start)], (true, false)),
+            (vec![full(40)], vec![full(0), fails(Job::Start)], (false, true)),
+            (vec![], vec![full(40), fails(Job::Start)], (false, false)),
+            (vec![], vec![full(0), fails(Job::Rewind)], (false, false)),
+            (vec![], vec![full(0)], (false, false)),
+        ] {
+            let member = |role, problems: Vec<Problem>| MemberReport {
+                role,
+                problems: problems.into_iter().map(Reported::Known).collect(),
+                ..MemberReport::default()
+            };
+            let members = vec![
+                member(MemberRole::Leader, of_leader),
+                member(MemberRole::Replica, of_standby),
+            ];
+            let report = ClusterReport { members, ..ClusterReport::default() };
+            let is_stuck = report.is_standby_without_room(&report.members[1]);
+            assert_eq!((is_stuck, report.are_all_servers_full()), expected, "{:?}", report.members);
+        }
+    }
+}
