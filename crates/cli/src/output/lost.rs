@@ -81,7 +81,8 @@ impl Report {
     pub fn text(&self) -> String {
         let mut text = String::new();
         if self.rescues.is_empty() {
-            text += "No member has saved WAL of lost transactions. Only a former leader that has returned can show them.\n";
+            text += "No member has saved WAL of lost transactions. Only a former leader that has returned can show them; \
+                     without it, compare the data with your application's records.\n";
         }
         for rescue in &self.rescues {
             let complete = rescue.unread.is_empty() && rescue.left_out.is_empty();

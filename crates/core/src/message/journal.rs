@@ -104,7 +104,7 @@ impl Display for OutageLoss {
                 f.write_str("no commit that waited for a standby was lost")
             }
             Self::LastWrites { bytes: 0 } => {
-                f.write_str("the last commits may be lost; `howdah history --lost` lists them")
+                f.write_str("the last commits may be lost; if the former leader returns, `howdah history --lost` lists them")
             }
             Self::LastWrites { bytes } => write!(
                 f,

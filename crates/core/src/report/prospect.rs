@@ -17,7 +17,7 @@ impl ClusterReport {
         self.state_with(self.all_members().filter(stays).chain(added)).prospect()
     }
 
-    /// [`Self::prospect`] as a text. It assumes that all members are running, so the text first names those that are not.
+    /// [`Self::prospect`] as a text. It assumes that all members are running, so the text ends with those that are not.
     pub fn outlook(&self, added: Option<&MemberReport>, removed: &[String]) -> String {
         let down: Vec<_> = self
             .all_members()
@@ -29,10 +29,10 @@ impl ClusterReport {
         match down[..] {
             [] => prospect.to_string(),
             [name] => format!(
-                "{name} is still down; start it, or run `howdah member replace {name}`. When it is back:\n{prospect}"
+                "once {name} is back:\n{prospect}\n{name} is still down; start it, or run `howdah member replace {name}`."
             ),
             _ => format!(
-                "{} are still down; start them, or run `howdah member replace` for each. When they are back:\n{prospect}",
+                "once all members are back:\n{prospect}\n{} are still down; start them, or run `howdah member replace` for each.",
                 list(down)
             ),
         }
@@ -102,8 +102,8 @@ mod tests {
         let members = vec![down("n1"), running("n2"), down("n3")];
         let report = ClusterReport { leader: Some("n2".into()), members, ..Default::default() };
         let new = running("n1");
-        assert!(report.outlook(Some(&new), &[]).starts_with("n3 is still down"));
-        assert!(report.outlook(None, &[]).starts_with("n1, n3 are still down"));
+        assert!(report.outlook(Some(&new), &[]).contains("\nn3 is still down"));
+        assert!(report.outlook(None, &[]).contains("\nn1, n3 are still down"));
         assert!(!report.outlook(Some(&new), &["n3".to_owned()]).contains("still down"));
     }
 
