@@ -93,7 +93,7 @@ pub async fn before_clients(context: &Context) {
 }
 
 /// Frees a little for a session of an operator, because even a login or a `TRUNCATE` needs a few pages. Clients would use up the
-/// reserve if the agent did this by itself.
+/// reserve if the agent did this automatically.
 pub fn before_operator(data_dir: &Path) -> std::io::Result<()> {
     for reserve in reserves(data_dir).iter().filter(|reserve| reserve.free_bytes() < SLACK_BYTES) {
         reserve.release(2 * SLACK_BYTES, AGENT_BYTES)?;
