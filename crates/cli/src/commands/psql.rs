@@ -9,7 +9,7 @@ use howdah_agent::upkeep::room;
 use howdah_config::Config;
 use howdah_core::report::ClusterReport;
 use howdah_core::status::MemberReport;
-use nix::unistd::{Uid, User, geteuid};
+use nix::unistd::{Uid, User, geteuid, setfsuid};
 
 use super::dsn::{local_config, target};
 use crate::args::{DsnFormat, Global, PsqlArgs, TargetArgs};
@@ -58,9 +58,7 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         let superuser = &config.postgresql.authentication.superuser;
         if let Some(owner) = owner(&config).filter(|_| !has_own_login(args, &superuser.username)) {
             target.username.clone_from(&superuser.username);
-            if let Err(why) = room::before_operator(&config.postgresql.data_dir) {
-                crate::output::warn(&format!("cannot use the reserve of the full volume: {why}"));
-            }
+            make_room(&config, &owner);
             match is_local(&status, &args.target, &config) {
                 true => use_socket(&mut psql, &mut target, &config, &owner),
                 false => password.clone_from(&superuser.password),
@@ -135,6 +133,16 @@ fn owner(config: &Config) -> Option<Owner> {
     [0, meta.uid()]
         .contains(&geteuid().as_raw())
         .then(|| Owner { uid: meta.uid(), gid: meta.gid() })
+}
+
+/// Acts as the owner, who could otherwise let root shorten any file, through a link in place of the reserve.
+fn make_room(config: &Config, owner: &Owner) {
+    let own = setfsuid(Uid::from_raw(owner.uid));
+    let made = room::before_operator(&config.postgresql.data_dir);
+    setfsuid(own);
+    if let Err(why) = made {
+        crate::output::warn(&format!("cannot use the reserve of the full volume: {why}"));
+    }
 }
 
 fn is_local(status: &ClusterReport, args: &TargetArgs, config: &Config) -> bool {
