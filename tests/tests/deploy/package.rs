@@ -140,7 +140,7 @@ async fn application_machine(shell: &Shell, system: &str, net: &Net) -> Result<(
     let dsn = shell.run(
         r#"steps() { sed -n "/^#* $2/,/^#* $3/p" "$CHECKOUT/docs/$1"; }
         on 4 'cat >/tmp/howdah.deb; apt-get install -y /tmp/howdah.deb' <2/*.deb
-        install=$(steps applications.md 'Set up the proxy' Other | sed -n 's/^\$ //p' | sed s/10.0.1.5/10.77.4.2/)
+        install=$(steps applications.md 'Set up the proxy' Errors | sed -n 's/^\$ //p' | sed s/10.0.1.5/10.77.4.2/)
         export HOWDAH_KEYS=main/admin HOWDAH_ENDPOINT=10.77.1.2:7432 PATH=$PWD:$PATH
         $install; $install | tail -n 1 | grep -q 'port=5000 .*clients-ca.crt'
         on 4 'echo \"app\" \"for-tests\" >/etc/pgbouncer/userlist.txt'
