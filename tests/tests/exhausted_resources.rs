@@ -30,7 +30,7 @@ async fn a_volume_is_full_read_only_or_missing() -> Result<()> {
     cluster.members[0].data = at.join("data");
     cluster.configure()?;
     cluster.start_all().await?;
-    ask!(cluster with &volume, full_volume_of_a_standby_does_not_affect_other_members, leader_with_a_full_volume_is_replaced_and_rejoins, leader_with_a_read_only_volume_is_replaced, leader_with_a_missing_volume_is_replaced_and_creates_no_data);
+    ask!(cluster with &volume, full_standby_keeps_up_with_the_checkpoints, full_volume_of_a_standby_does_not_affect_other_members, leader_with_a_full_volume_is_replaced_and_rejoins, leader_with_a_read_only_volume_is_replaced, leader_with_a_missing_volume_is_replaced_and_creates_no_data);
     cluster.check_own_logs()
 }
 
@@ -116,24 +116,41 @@ async fn check_leader_stays(cluster: &Cluster, leader: usize, time: Duration) ->
     Ok(())
 }
 
+/// The release of the reserve causes only three requests, so the later restartpoints are due to the volume alone.
+async fn full_standby_keeps_up_with_the_checkpoints(
+    cluster: &Cluster,
+    volume: &Volume,
+) -> Result<()> {
+    let (full, leader) = (0, 1);
+    cluster.make_leader(leader).await?;
+    let reserve = volume.mount_point.join("data.reserve");
+    volume.fill_except(24)?;
+    wait_for("the standby has got its reserve", || async {
+        ensure!(reserve.metadata()?.len() <= 1 << 20);
+        Ok(())
+    })
+    .await?;
+    volume.fill_except(24)?;
+    let redo = "SELECT redo_lsn FROM pg_control_checkpoint()";
+    for _ in 0..4 {
+        cluster.members[leader].psql("CHECKPOINT")?;
+        let sql = format!("SELECT ({redo}) >= '{}'", cluster.members[leader].psql(redo)?);
+        wait_for("the standby no longer needs the earlier WAL", || async {
+            ensure!(cluster.members[full].psql(&sql)? == "t");
+            Ok(())
+        })
+        .await?;
+    }
+    volume.free()?;
+    cluster.wait_for_no_problem(full).await
+}
+
 async fn full_volume_of_a_standby_does_not_affect_other_members(
     cluster: &Cluster,
     volume: &Volume,
 ) -> Result<()> {
     let (full, leader) = (0, 1);
     cluster.make_leader(leader).await?;
-    let spare = volume.mount_point.join("spare");
-    std::fs::write(&spare, vec![0; 32 << 20])?;
-    volume.fill()?;
-    std::fs::remove_file(spare)?;
-    cluster.members[leader].psql("CHECKPOINT")?;
-    let redo = "SELECT redo_lsn FROM pg_control_checkpoint()";
-    let of_leader = cluster.members[leader].psql(redo)?;
-    wait_for("the nearly full standby no longer needs old WAL", || async {
-        ensure!(cluster.members[full].psql(&format!("SELECT ({redo}) >= '{of_leader}'"))? == "t");
-        Ok(())
-    })
-    .await?;
     volume.fill()?;
     cluster.members[leader]
         .psql("CREATE TABLE much AS SELECT g, repeat('x', 500) FROM generate_series(1, 60000) g")?;

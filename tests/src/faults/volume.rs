@@ -143,6 +143,15 @@ impl Volume {
         Ok(())
     }
 
+    /// Like [`Volume::fill`], but leaves this much free at all times.
+    pub fn fill_except(&self, megabytes: u64) -> Result<()> {
+        let file = fs::File::options().create(true).append(true).open(self.filler())?;
+        let space = statvfs(&self.mount_point)?;
+        let added =
+            (space.blocks_available() * space.fragment_size()).saturating_sub(megabytes << 20);
+        Ok(posix_fallocate(&file, 0, i64::try_from(file.metadata()?.len() + added)?)?)
+    }
+
     /// Removes the file of [`Volume::fill`], and syncs the removal, so that it survives a power failure.
     pub fn free(&self) -> Result<()> {
         fs::remove_file(self.filler())?;

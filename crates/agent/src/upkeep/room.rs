@@ -108,7 +108,16 @@ async fn tend(context: &Context) -> Result<bool, RequestError> {
     if (is_primary || is_standby) && !fill(context, is_primary).await? {
         return Ok(false);
     }
-    make_room(context, is_standby).await
+    let has_made_room = make_room(context, is_standby).await?;
+    // A standby removes WAL only at the end of a restartpoint, which it spreads over minutes unless it is asked for one.
+    Ok(has_made_room || is_standby && has_slack(context).await?)
+}
+
+/// Without it, a checkpoint would end in a panic.
+async fn has_slack(context: &Context) -> Result<bool, RequestError> {
+    let data_dir = context.node.data_dir().to_owned();
+    let has_slack = |reserve: &Reserve| reserve.free_bytes() >= SLACK_BYTES;
+    Ok(spawn_blocking(move || reserves(&data_dir).iter().all(has_slack)).await?)
 }
 
 /// Returns whether a volume is full.

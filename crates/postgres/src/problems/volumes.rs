@@ -21,7 +21,6 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::AccessFlags;
 
 use super::consumers::ConsumerWatch;
-use crate::error::RequestError;
 use crate::local::LocalPostgres;
 
 /// A volume counts as stalled if a small write takes longer than this, and its disk is not busy with other writes.
@@ -103,23 +102,6 @@ pub(super) async fn check_writes(postgres: &LocalPostgres) {
         }
         postgres.context.problems.set(Detector::Stalled, None);
     }
-}
-
-/// A standby removes WAL only at the end of a restartpoint, which it spreads over minutes. If its volume is full before that, it
-/// stops streaming. With no space at all, the restartpoint would end in a panic, because it creates a small file.
-pub(super) async fn hasten_restartpoint(postgres: &LocalPostgres) -> Result<(), RequestError> {
-    let problems = &postgres.context.problems;
-    let found = [Detector::DataVolume, Detector::WalVolume].map(|detector| problems.of(detector));
-    let free_mb = found.iter().flatten().filter_map(|problem| match problem {
-        Problem::Volume { state: VolumeState::NearlyFull { free_mb, .. }, .. } => Some(*free_mb),
-        _ => None,
-    });
-    let is_standby = postgres.probes.details().replayed.is_some();
-    if is_standby && free_mb.min().is_some_and(|free_mb| free_mb > 0) {
-        // It continues after the time limit, and does nothing unless the leader has made a further checkpoint.
-        let _ = postgres.sessions.session(WRITE_LIMIT).await?.checkpoint(WRITE_LIMIT).await;
-    }
-    Ok(())
 }
 
 /// Whether the replicated log would stop together with the WAL.

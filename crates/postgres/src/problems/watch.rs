@@ -69,7 +69,7 @@ struct Regular {
     run: fn(&LocalPostgres) -> BoxFuture<'_, Result<(), RequestError>>,
 }
 
-const REGULAR: [Regular; 6] = [
+const REGULAR: [Regular; 5] = [
     Regular {
         subject: "the subscriptions",
         interval: subscriptions::interval,
@@ -90,13 +90,6 @@ const REGULAR: [Regular; 6] = [
         needs_server: true,
         is_woken: false,
         run: |postgres| volumes::check_writes(postgres).map(Ok).boxed(),
-    },
-    Regular {
-        subject: "for old WAL on a full volume",
-        interval: |_| INTERVAL,
-        needs_server: true,
-        is_woken: false,
-        run: |postgres| volumes::hasten_restartpoint(postgres).boxed(),
     },
     Regular {
         subject: "for WAL that is not archived",
