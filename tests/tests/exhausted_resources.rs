@@ -59,6 +59,13 @@ async fn an_operator_can_truncate_on_a_volume_without_a_free_block() -> Result<(
     psql.arg("--config").arg(member.dir.join("howdah.yml"));
     printed(psql.args(["psql", "--", "-Xc", "TRUNCATE much"]))?;
     ensure!(member.psql("SELECT count(*) FROM much")? == "0", "the row is still there");
+    for _ in 0..25 {
+        volume.fill()?;
+        // The later sessions get no room, and fail.
+        psql.output()?;
+    }
+    let held = at.join("data.reserve").metadata()?.len();
+    ensure!(held >= 32 << 20, "repeated sessions have left {held} bytes of the reserve");
     cluster.check_own_logs()
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use howdah_os::files as os;
 pub use howdah_os::files::beside;
+use howdah_os::reserve::{Share, with_room};
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} {}: {source}", path.display())]
@@ -62,7 +63,8 @@ pub fn write_atomic(path: &Path, content: &[u8], mode: u32) -> Result<(), FileEr
 /// Writes and syncs the temporary file that is to replace `path`.
 fn stage(path: &Path, content: &[u8], mode: u32) -> Result<PathBuf, FileError> {
     let staged = beside(path, ".tmp");
-    os::create_synced(&staged, content, mode_for(path, mode)).context("write", &staged)?;
+    let create = || os::create_synced(&staged, content, mode_for(path, mode));
+    with_room(path, Share::Half, create).context("write", &staged)?;
     Ok(staged)
 }
 

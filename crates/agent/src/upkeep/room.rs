@@ -92,13 +92,14 @@ pub async fn before_clients(context: &Context) {
     }
 }
 
-/// Frees a little for a session of an operator, because even a login or a `TRUNCATE` needs a few pages. Clients would use up the
-/// reserve if the agent did this automatically.
-pub fn before_operator(data_dir: &Path) -> std::io::Result<()> {
+/// Frees a little for a session of an operator, because even a login or a `TRUNCATE` needs a few pages. Clients can take that
+/// space, so half of the reserve is kept for a start. Returns whether anything was freed.
+pub fn before_operator(data_dir: &Path) -> std::io::Result<bool> {
+    let mut has_freed = false;
     for reserve in reserves(data_dir).iter().filter(|reserve| reserve.free_bytes() < SLACK_BYTES) {
-        reserve.release(2 * SLACK_BYTES, AGENT_BYTES)?;
+        has_freed |= reserve.release(2 * SLACK_BYTES, SMALL_BYTES / 2)?;
     }
-    Ok(())
+    Ok(has_freed)
 }
 
 /// Returns whether a volume is full, and a checkpoint may now help.

@@ -56,10 +56,13 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
     let mut password = None;
     if let Some(config) = local_config(global).filter(|_| is_configured) {
         let superuser = &config.postgresql.authentication.superuser;
-        if let Some(owner) = owner(&config).filter(|_| !has_own_login(args, &superuser.username)) {
+        let (owner, is_local) = (owner(&config), is_local(&status, &args.target, &config));
+        if is_local && let Some(owner) = &owner {
+            make_room(&config, owner);
+        }
+        if let Some(owner) = owner.filter(|_| !has_own_login(args, &superuser.username)) {
             target.username.clone_from(&superuser.username);
-            make_room(&config, &owner);
-            match is_local(&status, &args.target, &config) {
+            match is_local {
                 true => use_socket(&mut psql, &mut target, &config, &owner),
                 false => password.clone_from(&superuser.password),
             }
@@ -140,8 +143,14 @@ fn make_room(config: &Config, owner: &Owner) {
     let own = setfsuid(Uid::from_raw(owner.uid));
     let made = room::before_operator(&config.postgresql.data_dir);
     setfsuid(own);
-    if let Err(why) = made {
-        crate::output::warn(&format!("cannot use the reserve of the full volume: {why}"));
+    match made {
+        Ok(false) => {}
+        Ok(true) => crate::output::warn(
+            "the volume is full, so this session gets a part of the reserve; stop the program that fills it, or it takes that, too",
+        ),
+        Err(why) => {
+            crate::output::warn(&format!("cannot use the reserve of the full volume: {why}"))
+        }
     }
 }
 

@@ -202,8 +202,12 @@ impl ClusterReport {
         if member.fenced {
             found.push(Problem::Fenced);
         } else if self.is_standby_without_room(member) {
+            // Their remedies do not help here.
             found.retain(|other| {
-                !matches!(other, Problem::JobFails { .. } | Problem::NoRoomForCopy)
+                !matches!(
+                    other,
+                    Problem::JobFails { .. } | Problem::NotStreaming(_) | Problem::NoRoomForCopy
+                )
             });
             found.push(Problem::StandbyWithoutRoom);
         } else if let Some(problem) = self.delay_problem(member) {

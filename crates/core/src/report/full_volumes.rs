@@ -29,12 +29,16 @@ impl ClusterReport {
     /// The remedy deletes the standby's data, so the leader must accept writes, and have room.
     pub(super) fn is_standby_without_room(&self, member: &MemberReport) -> bool {
         let has_room = |leader: &MemberReport| leader.leads() && free_mb(leader).is_none();
-        let is_start =
-            |problem: &Problem| matches!(problem, Problem::JobFails { job: Job::Start, .. });
+        let is_stuck = |problem: &Problem| {
+            matches!(
+                problem,
+                Problem::JobFails { job: Job::Start | Job::Follow, .. } | Problem::NotStreaming(_)
+            )
+        };
         self.not_writable.is_none()
             && self.members.iter().any(has_room)
             && free_mb(member).is_some_and(|free_mb| free_mb < SEGMENT_MB)
-            && problems(member).any(is_start)
+            && problems(member).any(is_stuck)
     }
 
     /// No failover and no standby can then end an outage.
@@ -66,6 +70,12 @@ mod tests {
             (vec![], vec![full(40), fails(Job::Start)], (false, false)),
             (vec![], vec![full(0), fails(Job::Rewind)], (false, false)),
             (vec![], vec![full(0)], (false, false)),
+            (vec![], vec![full(0), fails(Job::Follow)], (true, false)),
+            (
+                vec![],
+                vec![full(9), Problem::NotStreaming(Diagnostic("no space".into()))],
+                (true, false),
+            ),
         ] {
             let member = |role, problems: Vec<Problem>| MemberReport {
                 role,

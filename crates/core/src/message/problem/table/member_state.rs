@@ -47,9 +47,9 @@ macro_rules! rows { ([$next:ident $($later:ident)*] $($earlier:tt)*) => { $next!
         }
         /// The leader has room, but this standby has none for the WAL up to the statement that has freed it.
         StandbyWithoutRoom = "standby_without_room", Warning, [StageOf(NotReplicating)], Problem::StandbyWithoutRoom => {
-            "PostgreSQL cannot start, because its volume is full",
-            "enlarge the volume, or let {member} copy the leader's data: stop Howdah there, delete its data directory, and start \
-             Howdah; do this on one standby at a time"
+            "PostgreSQL cannot follow the leader, because its volume is full",
+            "delete other files on that volume, or enlarge it; only if you have removed a large table on the leader, a new copy \
+             helps, too: stop Howdah on {member}, delete its data directory, and start Howdah, on one standby at a time"
         }
         PendingRestart = "pending_restart", Warning, [PerMember, LaterInPlannedWork], Problem::PendingRestart(changes) => {
             let changes = changes.join(", ");
