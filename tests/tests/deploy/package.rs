@@ -97,8 +97,10 @@ async fn install(shell: &mut Shell) -> Result<()> {
     shell.expect(init, "The cluster is ready")?;
     shell.expect(&format!("! {init} --dir again 2>&1"), "n1, n2, n3 cannot be installed")?;
     ensure!(state()? == before, "a repetition has changed a running member");
-    shell.run("on 3 'systemctl stop howdah; rm -r /etc/howdah /var/lib/howdah/* /srv/howdah'")?;
     let howdah = "PATH=$PWD:$PATH howdah --keys main/admin --endpoint 10.77.1.2:7432";
+    let rehearsal = format!("! {howdah} member replace n3 --install --dry-run 2>&1");
+    shell.expect(&rehearsal, "all other preconditions are met")?;
+    shell.run("on 3 'systemctl stop howdah; rm -r /etc/howdah /var/lib/howdah/* /srv/howdah'")?;
     shell.run(&format!(
         "for _ in $(seq 100); do {howdah} member replace n3 --dry-run && break; sleep 0.5; done"
     ))?;

@@ -15,7 +15,7 @@ use tonic::Streaming;
 
 use super::act::{Confirm, follow, say, say_lines, show_cluster, unknown_member};
 use super::init::MemberArg;
-use super::init::remote::{self, Purpose};
+use super::init::remote::{self, MachineCheck, Purpose};
 use crate::args::Global;
 use crate::client::{self, Endpoints, Reached};
 use crate::failure::{DONE, Failure};
@@ -171,7 +171,7 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     }
     let member = MemberArg::parse(&status.scope, &args.member, args.witness)?;
     if let Some(known) = status.any_member(&member.name) {
-        if args.files.install && runs_on(global, known, &member).await? {
+        if args.files.install && !dry_run && runs_on(global, known, &member).await? {
             return until_ready(
                 global,
                 &known.control_address,
@@ -214,18 +214,8 @@ fn member_at(global: &Global, address: &str) -> Result<Endpoints, Failure> {
     Ok(Endpoints { addresses: vec![address.to_owned()], ..client::endpoints(global)? })
 }
 
-async fn carry_out(
-    global: &Global,
-    args: &FileArgs,
-    mut new: NewMember,
-) -> Result<FilesView, Failure> {
-    // The check of a machine needs the files, even in a dry run.
-    let scratch = (args.dry_run && args.install).then(scratch_dir).transpose();
-    let scratch = scratch.map_err(Failure::io("cannot create a temporary directory"))?;
-    if let Some(scratch) = &scratch {
-        new.installation.dir = scratch.path().to_owned();
-    }
-    if args.install || !args.dry_run {
+async fn carry_out(global: &Global, args: &FileArgs, new: NewMember) -> Result<FilesView, Failure> {
+    if !args.dry_run {
         new.write()?;
     }
     if !args.install {
@@ -233,13 +223,24 @@ async fn carry_out(
     }
     // Print the warnings first, because they may explain a failure of the remote check.
     new.view.warnings.iter().for_each(|warning| output::warn(warning));
+    if args.dry_run {
+        return rehearse(new);
+    }
     let machine = [new.installation];
     remote::check(&machine, Purpose::NewMachine)?;
-    if args.dry_run {
-        return Ok(FilesView { install: None, ..new.view });
-    }
     remote::install(&machine, Purpose::NewMachine)?;
     until_ready(global, &new.address, new.view).await
+}
+
+/// The check of a machine needs the member's files. They contain keys, so they are gone before ssh can keep the user waiting.
+fn rehearse(mut new: NewMember) -> Result<FilesView, Failure> {
+    let scratch = scratch_dir().map_err(Failure::io("cannot create a temporary directory"))?;
+    new.installation.dir = scratch.path().to_owned();
+    new.write()?;
+    let check = MachineCheck::of(&new.installation, Purpose::NewMachine)?;
+    drop(scratch);
+    remote::run_checks(&[check])?;
+    Ok(FilesView { install: None, ..new.view })
 }
 
 async fn until_ready(
@@ -321,7 +322,7 @@ async fn replace(
     let same_host = || format!("{name}={}", files::host_of(&old.control_address));
     let text = if args.member.contains('=') { args.member.clone() } else { same_host() };
     let member = MemberArg::parse(&status.scope, &text, old.is_witness())?;
-    if args.files.install && runs_on(global, old, &member).await? {
+    if args.files.install && !args.files.dry_run && runs_on(global, old, &member).await? {
         return until_ready(
             global,
             &old.control_address,

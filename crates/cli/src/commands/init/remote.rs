@@ -33,13 +33,30 @@ pub enum Purpose {
     NewMachine,
 }
 
+/// It no longer needs the member's files.
+pub struct MachineCheck<'a> {
+    member: &'a MemberArg,
+    script: String,
+}
+
+impl<'a> MachineCheck<'a> {
+    pub fn of(machine: &'a Installation, purpose: Purpose) -> Result<Self, Failure> {
+        Ok(Self { member: &machine.member, script: machine.script("check_machine", purpose)? })
+    }
+}
+
 /// Checks all machines, and changes none.
 pub fn check(all: &[Installation], purpose: Purpose) -> Result<(), Failure> {
+    let checks = all.iter().map(|machine| MachineCheck::of(machine, purpose));
+    run_checks(&checks.collect::<Result<Vec<_>, _>>()?)
+}
+
+pub fn run_checks(all: &[MachineCheck<'_>]) -> Result<(), Failure> {
     let mut unfit = Vec::new();
-    for machine in all {
-        say(&format!("Checking {} on {}", machine.member.name, machine.member.host));
-        if !machine.run("check_machine", purpose)? {
-            unfit.push(&*machine.member.name);
+    for MachineCheck { member, script } in all {
+        say(&format!("Checking {} on {}", member.name, member.host));
+        if !member.run_as_root(script, io::stderr())? {
+            unfit.push(&*member.name);
         }
     }
     if unfit.is_empty() {

@@ -78,6 +78,8 @@ pub(super) async fn run(global: &Global, machine: &str) -> Result<u8, Failure> {
         .map_err(error)?;
     let files = write_files(dir.path(), Path::new("."))
         .map_err(Failure::io("cannot read the new files"))?;
+    // The key would remain if the user interrupts the command.
+    drop(dir);
     // The call comes last, so a script that arrives incomplete does nothing.
     let script = format!(
         "{ON_MACHINE}name={}\nwrite_files() {{\n{}\n}}\ninstall_proxy </dev/null\n",
