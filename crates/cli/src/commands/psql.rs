@@ -39,6 +39,10 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         let text = "psql's option -d would replace the address of the server; write it before `--`: howdah psql -d NAME";
         return Err(Failure::Usage(text.to_owned()));
     }
+    if has_connection_string(&psql_args) {
+        let text = "psql would ignore a connection string after `--`; choose the server with -m or -r, and the database with -d";
+        return Err(Failure::Usage(text.to_owned()));
+    }
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let wanted = status.members.iter().filter(|member| is_wanted(member, &args.target));
     if wanted.clone().all(|member| !member.admits_clients) {
@@ -94,6 +98,17 @@ fn take_database(args: &mut Vec<String>) -> Option<String> {
         return None;
     }
     args.drain(at..at + 2).next_back()
+}
+
+/// What follows an option can be its value, as in `-v host=a`.
+fn has_connection_string(args: &[String]) -> bool {
+    const BEGINNINGS: [&str; 6] =
+        ["postgres://", "postgresql://", "host=", "hostaddr=", "dbname=", "service="];
+    let is_string = |arg: &str| BEGINNINGS.iter().any(|beginning| arg.starts_with(beginning));
+    let takes_value =
+        |arg: &str| arg.starts_with("--") || arg.starts_with('-') && arg.ends_with(['c', 'v']);
+    let previous = std::iter::once("").chain(args.iter().map(String::as_str));
+    args.iter().zip(previous).any(|(arg, previous)| is_string(arg) && !takes_value(previous))
 }
 
 /// Whether the user has chosen another role than the superuser, or has a password that psql finds.
@@ -178,7 +193,7 @@ fn use_socket(psql: &mut Command, target: &mut Target, config: &Config, owner: &
 
 #[cfg(test)]
 mod tests {
-    use super::{is_option, names_role, take_database};
+    use super::{has_connection_string, is_option, names_role, take_database};
 
     #[test]
     fn only_the_name_of_a_database_is_taken_from_the_arguments() {
@@ -197,6 +212,14 @@ mod tests {
         let names_database = |arg| is_option(arg, 'd', "--d");
         assert!(["-d", "-Atdapp", "--dbname=app"].into_iter().all(names_database));
         assert!(!["-cdrop table t", "drop table t", r"\d"].into_iter().any(names_database));
+    }
+
+    #[test]
+    fn the_value_of_an_option_is_no_connection_string() {
+        let has =
+            |line: &str| has_connection_string(&Vec::from_iter(line.split(' ').map(str::to_owned)));
+        assert!(["host=a", "-At postgres://a/app", "-c x dbname=app"].into_iter().all(has));
+        assert!(!["-v host=a", "-Atv host=a", "--set dbname=a", "-c x"].into_iter().any(has));
     }
 
     #[test]
