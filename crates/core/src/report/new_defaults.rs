@@ -35,6 +35,6 @@ impl ClusterReport {
         for (_, change) in changes.iter().filter(|(applies, _)| *applies) {
             text += &format!("- {change}\n");
         }
-        text + "To keep an earlier value, write it below bootstrap.dcs in a member's file first; see docs/releases.md."
+        text + "docs/releases.md says how to keep an earlier value; some must be set before this step."
     }
 }
