@@ -173,7 +173,12 @@ async fn disk_end_agrees_with_pg_waldump() {
     let end = end.expect("pg_waldump reports the end");
     // pg_waldump reports a position after a page header, the scan the one before it.
     let header = end.0.checked_sub(ours.position.lsn.0);
-    assert!(header.is_some_and(|h| [0, 24, 40].contains(&h)), "{ours:?}, pg_waldump {end}");
+    // If the stop has cut off a record, pg_waldump reports the first page that is missing.
+    let is_cut_off = end.0 % 8192 == 0;
+    assert!(
+        header.is_some_and(|h| is_cut_off || [0, 24, 40].contains(&h)),
+        "{ours:?}, pg_waldump {end}"
+    );
     assert!(ours.position.lsn >= flushed && ours.segments_read > 3, "{ours:?} {flushed}");
     damage(&server, &dir, &control, &history, &ours);
     foreign_page(&server, &dir, &control, &history, &ours);
