@@ -58,13 +58,15 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
     }
     let is_configured = global.endpoint.is_none();
     let mut password = None;
-    if let Some(config) = local_config(global).filter(|_| is_configured) {
+    if is_configured && let Some(config) = local_config(global) {
         let superuser = &config.postgresql.authentication.superuser;
         let (owner, is_local) = (owner(&config), is_local(&status, &args.target, &config));
         if is_local && let Some(owner) = &owner {
             make_room(&config, owner);
         }
-        if let Some(owner) = owner.filter(|_| !has_own_login(args, &superuser.username)) {
+        if let Some(owner) = owner
+            && !has_own_login(args, &superuser.username)
+        {
             target.username.clone_from(&superuser.username);
             match is_local {
                 true => use_socket(&mut psql, &mut target, &config, &owner),

@@ -72,7 +72,9 @@ pub fn install(all: &[Installation], purpose: Purpose) -> Result<(), Failure> {
     for machine in all {
         let name = &machine.member.name;
         say(&format!("Installing {name} on {}", machine.member.host));
-        if !machine.run("install_member", purpose)? {
+        let script = machine.script("install_member", purpose)?;
+        // The standard output is for the result, which a program may read.
+        if !machine.member.run_as_root(&script, io::stderr())? {
             return Err(Failure::Error(format!(
                 "the installation of {name} is not complete; correct the error above, and repeat the command, which continues there"
             )));
@@ -144,13 +146,6 @@ impl MemberArg {
 }
 
 impl Installation {
-    /// Runs a function of the script as root. Returns whether it has succeeded.
-    fn run(&self, function: &str, purpose: Purpose) -> Result<bool, Failure> {
-        let script = self.script(function, purpose)?;
-        // The standard output is for the result, which a program may read.
-        self.member.run_as_root(&script, io::stderr())
-    }
-
     /// The call comes last, so a script that arrives incomplete does nothing.
     fn script(&self, function: &str, purpose: Purpose) -> Result<String, Failure> {
         let files = self.dir.join(&self.member.name);
