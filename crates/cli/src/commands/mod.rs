@@ -34,6 +34,7 @@ mod procedure;
 mod promote;
 pub(crate) mod proxy;
 mod psql;
+mod psql_arguments;
 mod ready;
 pub(crate) mod recover;
 mod reinit;

@@ -12,6 +12,7 @@ use howdah_core::status::MemberReport;
 use nix::unistd::{Uid, User, geteuid, setfsuid};
 
 use super::dsn::{local_config, target};
+use super::psql_arguments::Arguments;
 use crate::args::{DsnFormat, Global, PsqlArgs, TargetArgs};
 use crate::client;
 use crate::failure::Failure;
@@ -33,16 +34,7 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
             "-c names Howdah's configuration; options for psql follow after `--`: howdah psql -- -c 'SELECT 1'",
         );
     }
-    let mut psql_args = args.args.clone();
-    let database = take_database(&mut psql_args);
-    if psql_args.iter().any(|arg| is_option(arg, 'd', "--d")) {
-        let text = "psql's option -d would replace the address of the server; write it before `--`: howdah psql -d NAME";
-        return Err(Failure::Usage(text.to_owned()));
-    }
-    if has_connection_string(&psql_args) {
-        let text = "psql would ignore a connection string after `--`; choose the server with -m or -r, and the database with -d";
-        return Err(Failure::Usage(text.to_owned()));
-    }
+    let arguments = Arguments::read(&args.args)?;
     let status = client::reach(&client::endpoints(global)?).await?.status;
     let wanted = status.members.iter().filter(|member| is_wanted(member, &args.target));
     if wanted.clone().all(|member| !member.admits_clients) {
@@ -51,7 +43,9 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         }
     }
     let mut target = target(global, &status, &args.target)?;
-    target.dbname = database.unwrap_or(target.dbname);
+    target.dbname = arguments.database.unwrap_or(target.dbname);
+    let has_own_login =
+        |superuser: &str| arguments.names_role || has_login(&args.target, superuser);
     let mut psql = Command::new("psql");
     if var_os("PGSSLMODE").is_some() && args.target.sslrootcert.is_none() {
         target.verification = None;
@@ -65,7 +59,7 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
             make_room(&config, owner);
         }
         if let Some(owner) = owner
-            && !has_own_login(args, &superuser.username)
+            && !has_own_login(&superuser.username)
         {
             target.username.clone_from(&superuser.username);
             match is_local {
@@ -75,7 +69,7 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         }
     } else if let Some(config) = crate::proxy_machine::on_this_machine(global)
         && is_configured
-        && !has_own_login(args, &config.superuser.0)
+        && !has_own_login(&config.superuser.0)
     {
         (target.username, password) = config.superuser;
     }
@@ -83,55 +77,24 @@ pub(super) async fn run(global: &Global, args: &PsqlArgs) -> Result<u8, Failure>
         // Only this user and root can read the environment.
         psql.env("PGPASSWORD", password.reveal());
     }
-    if target.username.is_empty() && !has_own_login(args, "") {
+    if target.username.is_empty() && !has_own_login("") {
         crate::output::warn(
             "psql logs in with your user name, because Howdah's certificate is no login for PostgreSQL; name a role with -U, \
              or run this as root on the leader, which needs no password",
         );
     }
-    let error = psql.arg("-d").arg(dsn::render(DsnFormat::Libpq, &target)).args(psql_args).exec();
+    let error =
+        psql.arg("-d").arg(dsn::render(DsnFormat::Libpq, &target)).args(&arguments.for_psql).exec();
     Err(Failure::Error(format!("cannot start psql ({error}); install the PostgreSQL client")))
 }
 
-/// Removes `-d NAME` from psql's arguments, and returns the name. A connection string stays, because it names a server.
-fn take_database(args: &mut Vec<String>) -> Option<String> {
-    let at = args.iter().position(|arg| arg == "-d")?;
-    if args.get(at + 1)?.contains(['=', ':']) {
-        return None;
-    }
-    args.drain(at..at + 2).next_back()
-}
-
-/// What follows an option can be its value, as in `-v host=a`.
-fn has_connection_string(args: &[String]) -> bool {
-    const BEGINNINGS: [&str; 6] =
-        ["postgres://", "postgresql://", "host=", "hostaddr=", "dbname=", "service="];
-    let is_string = |arg: &str| BEGINNINGS.iter().any(|beginning| arg.starts_with(beginning));
-    let takes_value =
-        |arg: &str| arg.starts_with("--") || arg.starts_with('-') && arg.ends_with(['c', 'v']);
-    let previous = std::iter::once("").chain(args.iter().map(String::as_str));
-    args.iter().zip(previous).any(|(arg, previous)| is_string(arg) && !takes_value(previous))
-}
-
 /// Whether the user has chosen another role than the superuser, or has a password that psql finds.
-fn has_own_login(args: &PsqlArgs, superuser: &str) -> bool {
-    !["", superuser].contains(&args.target.username.as_str())
-        || args.args.iter().any(|arg| names_role(arg))
+fn has_login(args: &TargetArgs, superuser: &str) -> bool {
+    !["", superuser].contains(&args.username.as_str())
         || ["PGUSER", "PGPASSWORD", "PGPASSFILE", "PGSERVICE"]
             .iter()
             .any(|name| var_os(name).is_some())
         || std::env::home_dir().is_some_and(|home| home.join(".pgpass").exists())
-}
-
-fn names_role(arg: &str) -> bool {
-    is_option(arg, 'U', "--u")
-}
-
-/// A short option of psql can follow others without values, and a long one can be abbreviated.
-fn is_option(arg: &str, letter: char, long: &str) -> bool {
-    let short = arg.strip_prefix('-').unwrap_or_default();
-    arg.starts_with(long)
-        || short.trim_start_matches(|c| "aAbeEHlnqsStwWxXz01".contains(c)).starts_with(letter)
 }
 
 /// Adopted data has another password, and users can change it. psql must then ask for it.
@@ -190,43 +153,5 @@ fn use_socket(psql: &mut Command, target: &mut Target, config: &Config, owner: &
         let home =
             User::from_uid(Uid::from_raw(owner.uid)).ok().flatten().map(|user| ("HOME", user.dir));
         psql.uid(owner.uid).gid(owner.gid).envs(home);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{has_connection_string, is_option, names_role, take_database};
-
-    #[test]
-    fn only_the_name_of_a_database_is_taken_from_the_arguments() {
-        let taken = |line: &str| {
-            let mut args = line.split(' ').map(str::to_owned).collect();
-            (take_database(&mut args), args.join(" "))
-        };
-        assert_eq!(taken("-At -d shop -c x"), (Some("shop".into()), "-At -c x".into()));
-        for line in ["-d host=a", "-d postgres://a", "-d", "-c x"] {
-            assert_eq!(taken(line), (None, line.into()));
-        }
-    }
-
-    #[test]
-    fn only_the_option_names_a_database() {
-        let names_database = |arg| is_option(arg, 'd', "--d");
-        assert!(["-d", "-Atdapp", "--dbname=app"].into_iter().all(names_database));
-        assert!(!["-cdrop table t", "drop table t", r"\d"].into_iter().any(names_database));
-    }
-
-    #[test]
-    fn the_value_of_an_option_is_no_connection_string() {
-        let has =
-            |line: &str| has_connection_string(&Vec::from_iter(line.split(' ').map(str::to_owned)));
-        assert!(["host=a", "-At postgres://a/app", "-c x dbname=app"].into_iter().all(has));
-        assert!(!["-v host=a", "-Atv host=a", "--set dbname=a", "-c x"].into_iter().any(has));
-    }
-
-    #[test]
-    fn only_the_option_names_a_role() {
-        assert!(["-U", "-AtUapp", "--username=app"].into_iter().all(names_role));
-        assert!(!["-cUPDATE t", "--set=AUTOCOMMIT=off", "UPDATE t"].into_iter().any(names_role));
     }
 }
