@@ -111,7 +111,9 @@ async fn install(shell: &mut Shell) -> Result<()> {
     shell.run("on 3 '[ ! -e /etc/howdah ]'")?;
     shell.expect(&format!("{howdah} member replace n3 --install"), "n3 is installed and ready")?;
     // It has lost only its keys.
-    shell.run("on 3 'systemctl stop howdah; rm -r /etc/howdah/tls'")?;
+    shell.run("on 3 'systemctl stop howdah; rm -r /etc/howdah/tls; chown root /var/lib/howdah'")?;
+    shell.eventually(&rehearsal, "cannot write to /var/lib/howdah").await?;
+    shell.run("on 3 'chown postgres /var/lib/howdah'")?;
     shell
         .eventually(&format!("{howdah} member replace n3 --install"), "n3 is installed and ready")
         .await?;

@@ -171,11 +171,11 @@ async fn add(global: &Global, args: &AddArgs, reached: &mut Reached) -> Result<F
     }
     let member = MemberArg::parse(&status.scope, &args.member, args.witness)?;
     if let Some(known) = status.any_member(&member.name) {
-        if args.files.install && !dry_run && runs_on(global, known, &member).await? {
+        if args.files.install && runs_on(global, known, &member).await? {
             return until_ready(
                 global,
                 &known.control_address,
-                FilesView { name: member.name, ..FilesView::default() },
+                FilesView { dry_run, name: member.name, ..FilesView::default() },
             )
             .await;
         }

@@ -62,9 +62,13 @@ unused_cluster() {
   done
 }
 
-# Checks the new configuration, with substitutes for what the installation creates or frees.
-check_staged_files() {
-  sed -i "s|$home/tls/|$stage/tls/|g" "$stage/howdah.yml"
+# Checks the configuration that the member will have, with substitutes for what the installation creates or frees.
+check_configuration() {
+  if needs_files; then
+    sed -i "s|$home/tls/|$stage/tls/|g" "$stage/howdah.yml"
+  else
+    cp -p "$home/howdah.yml" "$stage/howdah.yml"
+  fi
   install -d -o postgres -m 0700 "$stage/new"
   # A store in a directory that the installation creates.
   for parent in "${raft_dir%/*}" "${data_dir%/*}"; do
@@ -87,11 +91,12 @@ check_machine() {
   stage_files
   if has_files; then
     require_own_files
+    # A running member has its ports.
+    if systemctl is-active --quiet howdah; then return; fi
   elif $is_new_cluster && [ -n "$(find "$raft_dir" -type f -print -quit 2>/dev/null)" ]; then
     refuse "$raft_dir has the replicated log of another cluster; move it away, or choose another directory with --raft-dir"
-  else
-    check_staged_files
   fi
+  check_configuration
 }
 
 needs_files() {
