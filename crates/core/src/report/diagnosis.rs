@@ -206,7 +206,10 @@ impl ClusterReport {
             found.retain(|other| {
                 !matches!(
                     other,
-                    Problem::JobFails { .. } | Problem::NotStreaming(_) | Problem::NoRoomForCopy
+                    Problem::JobFails { .. }
+                        | Problem::NotStreaming(_)
+                        | Problem::NoRoomForCopy
+                        | Problem::SuperuserLoginFails(_)
                 )
             });
             found.push(Problem::StandbyWithoutRoom);

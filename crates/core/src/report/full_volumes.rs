@@ -3,7 +3,7 @@
 use super::ClusterReport;
 use crate::cluster::activity::job::Job;
 use crate::status::problem::{Volume, VolumeState};
-use crate::status::{MemberReport, Problem, Reported};
+use crate::status::{MemberReport, MemberState, Problem, Reported, Voters};
 
 /// With less than a WAL segment, a standby cannot continue.
 const SEGMENT_MB: u64 = 16;
@@ -25,20 +25,29 @@ fn free_mb(member: &MemberReport) -> Option<u64> {
     problems(member).filter_map(free_mb).min()
 }
 
+/// On a full volume, PostgreSQL may be unable to log why it does not stream.
+fn is_stuck(standby: &MemberReport) -> bool {
+    let is_failure = |problem: &Problem| {
+        matches!(
+            problem,
+            Problem::JobFails { job: Job::Start | Job::Follow, .. } | Problem::NotStreaming(_)
+        )
+    };
+    standby.state == MemberState::Running && !standby.gets_wal()
+        || problems(standby).any(is_failure)
+}
+
 impl ClusterReport {
-    /// The remedy deletes the standby's data, so the leader must accept writes, and have room.
+    /// The remedy stops the standby and deletes its data, so the leader must accept writes, have room, and keep its majority.
     pub(super) fn is_standby_without_room(&self, member: &MemberReport) -> bool {
         let has_room = |leader: &MemberReport| leader.leads() && free_mb(leader).is_none();
-        let is_stuck = |problem: &Problem| {
-            matches!(
-                problem,
-                Problem::JobFails { job: Job::Start | Job::Follow, .. } | Problem::NotStreaming(_)
-            )
-        };
+        let Voters { reachable, total, .. } = self.voters;
+        let must_wait_for_voter = reachable < total && reachable <= total / 2 + 1;
         self.not_writable.is_none()
+            && !must_wait_for_voter
             && self.members.iter().any(has_room)
             && free_mb(member).is_some_and(|free_mb| free_mb < SEGMENT_MB)
-            && problems(member).any(is_stuck)
+            && is_stuck(member)
     }
 
     /// No failover and no standby can then end an outage.
@@ -62,6 +71,31 @@ mod tests {
         Problem::JobFails { job, count: 5, cause: Diagnostic("it has ended".into()) }
     }
 
+    fn cluster(of_leader: Vec<Problem>, of_standby: Vec<Problem>) -> ClusterReport {
+        let member = |role, problems: Vec<Problem>| MemberReport {
+            role,
+            state: MemberState::Streaming,
+            problems: problems.into_iter().map(Reported::Known).collect(),
+            ..MemberReport::default()
+        };
+        let members =
+            vec![member(MemberRole::Leader, of_leader), member(MemberRole::Replica, of_standby)];
+        ClusterReport { members, ..ClusterReport::default() }
+    }
+
+    #[test]
+    fn a_full_standby_that_does_not_stream_is_named_unless_the_majority_needs_it() {
+        let mut report = cluster(vec![], vec![full(0)]);
+        report.members[1].state = MemberState::Running;
+        for (reachable, total, expected) in
+            [(3, 3, true), (2, 3, false), (4, 5, true), (3, 5, false)]
+        {
+            report.voters = Voters { reachable, total, has_quorum: true };
+            let is_named = report.is_standby_without_room(&report.members[1]);
+            assert_eq!(is_named, expected, "{reachable} of {total} voters");
+        }
+    }
+
     #[test]
     fn only_a_stuck_standby_of_a_leader_with_room_is_to_give_up_its_data() {
         for (of_leader, of_standby, expected) in [
@@ -77,16 +111,7 @@ mod tests {
                 (true, false),
             ),
         ] {
-            let member = |role, problems: Vec<Problem>| MemberReport {
-                role,
-                problems: problems.into_iter().map(Reported::Known).collect(),
-                ..MemberReport::default()
-            };
-            let members = vec![
-                member(MemberRole::Leader, of_leader),
-                member(MemberRole::Replica, of_standby),
-            ];
-            let report = ClusterReport { members, ..ClusterReport::default() };
+            let report = cluster(of_leader, of_standby);
             let is_stuck = report.is_standby_without_room(&report.members[1]);
             assert_eq!((is_stuck, report.are_all_servers_full()), expected, "{:?}", report.members);
         }
