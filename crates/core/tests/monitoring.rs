@@ -264,6 +264,10 @@ fn commits_that_bypass_the_standbys_are_at_risk() {
     it.status("n1", |status| status.problems.push(Reported::Known(problem)));
     assert_eq!(unmet(&it), Some(OperationError::MayLoseCommits));
     assert!(it.overview().summary.outlook.ends_with("may be lost."));
+    let mut it = Situation::healthy();
+    it.state.settings.asynchronous_subscriptions = Some(["feed".to_owned()].into());
+    assert_eq!(unmet(&it), Some(OperationError::MayLoseCommits));
+    assert!(it.overview().summary.outlook.ends_with("may be lost."));
 }
 
 #[test]

@@ -152,8 +152,13 @@ impl<'a> ClusterView<'a> {
         problems.iter().find_map(|problem| problem.known()?.refuses_writes())
     }
 
-    /// Whether the leader has found sessions or subscriptions whose commits wait for no standby.
+    /// Whether the commits of some sessions or subscriptions wait for no standby. The leader does not report the subscriptions
+    /// that the settings name.
     pub(crate) fn has_bypassing_commits(&self) -> bool {
+        let named = self.state.settings.asynchronous_subscriptions.as_ref();
+        if named.is_some_and(|names| !names.is_empty()) {
+            return true;
+        }
         let mut problems =
             self.last_status_of_leader().into_iter().flat_map(|status| &status.problems);
         problems.any(|problem| matches!(problem.known(), Some(Problem::SyncCommitBypassed { .. })))
