@@ -25,9 +25,10 @@ use crate::runner::{Outcome, Perform, Run};
 /// PostgreSQL's limit for the name of a restore point.
 const MAX_NAME: usize = 63;
 const LEADER_LIMIT: Duration = Duration::from_secs(2);
-/// The applications and the subscriptions. Any role can read these columns.
+/// The applications and the subscriptions. Any role can read these columns. The pattern matches the sessions of standbys.
 const OUTSIDE: &str = "SELECT DISTINCT format('%s in %s', concat_ws(' as ', nullif(application_name, ''), usename), datname) \
-    FROM pg_stat_activity WHERE usename <> current_user AND datname IS NOT NULL AND application_name <> 'howdah' ORDER BY 1 LIMIT 10; \
+    FROM pg_stat_activity WHERE usename <> current_user AND datname IS NOT NULL AND application_name <> 'howdah' \
+    AND application_name !~ '-[0-9a-f]{16}$' ORDER BY 1 LIMIT 10; \
     SELECT format('%s in %s', subname, datname) FROM pg_subscription JOIN pg_database d ON d.oid = subdbid \
     WHERE subenabled ORDER BY 1 LIMIT 10";
 
