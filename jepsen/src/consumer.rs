@@ -33,7 +33,7 @@ pub(crate) async fn start(cluster: &Cluster) -> Result<Other> {
     let leader = &cluster.members[cluster.leader().await?];
     leader.psql(&subscriber::publication(TABLE))?;
     leader.psql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")?;
-    let server = Subscriber::start(cluster, TABLE, "element")?;
+    let server = Subscriber::start(cluster, TABLE, "element").await?;
     server.publish_feed(leader)?;
     let feeder = KillOnDrop(server.psql_command(FEED).stderr(Stdio::null()).spawn()?);
     subscriber::wait_for_copies(cluster).await?;

@@ -186,7 +186,7 @@ async fn run(net: &Net) -> Result<()> {
     patroni.nodes[0].psql(&subscriber::publication("t"))?;
     let slots = format!("slots={}", subscriber::SLOTS);
     patroni.patronictl(&["edit-config", "--force", "--pg", "work_mem=7MB", "--set", &slots])?;
-    let subscriber = Subscriber::start(&cluster, "t", "id")?;
+    let subscriber = Subscriber::start(&cluster, "t", "id").await?;
     all_have_slot(&patroni).await?;
     patroni.wait_until_healthy().await?;
     let pgbench = run_pgbench(&cluster)?;

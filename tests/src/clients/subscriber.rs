@@ -33,7 +33,7 @@ pub struct Subscriber {
 
 impl Subscriber {
     /// The table has one column. Here, it has no key, so that a row that arrives twice is noticed.
-    pub fn start(cluster: &Cluster, table: &str, column: &str) -> Result<Self> {
+    pub async fn start(cluster: &Cluster, table: &str, column: &str) -> Result<Self> {
         let (test_env, dir) = (cluster.test_env.clone(), cluster.test_env.dir.join("subscriber"));
         printed(
             test_env.postgres_command("initdb").args(["--no-sync", "-U", "postgres"]).arg(&dir),
@@ -55,13 +55,15 @@ impl Subscriber {
         let (hosts, ports): (Vec<_>, Vec<_>) =
             cluster.members.iter().map(|it| (it.host.as_str(), it.pg_port.to_string())).unzip();
         subscriber.psql(&format!("CREATE TABLE {table} ({column} bigint)"))?;
-        subscriber.psql(&format!(
+        let create = format!(
             "CREATE SUBSCRIPTION cdc CONNECTION 'host={} port={} user=tester password={PASSWORD} dbname=postgres \
              target_session_attrs=primary tcp_user_timeout=3000 keepalives_idle=2 keepalives_interval=1' \
              PUBLICATION cdc WITH (create_slot = false, copy_data = false)",
             hosts.join(","),
             ports.join(",")
-        ))?;
+        );
+        // A standby can restart for the new slot, and libpq does not try the next host if a server ends a new connection.
+        wait_for("the subscription", || async { subscriber.psql(&create) }).await?;
         Ok(subscriber)
     }
 

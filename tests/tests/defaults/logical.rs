@@ -20,7 +20,7 @@ async fn a_subscriber_and_a_subscription_miss_nothing() -> Result<()> {
     let old = &cluster.members[index];
     old.psql(&subscriber::publication("t"))?;
     old.psql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")?;
-    let other = Subscriber::start(&cluster, "t", "id")?;
+    let other = Subscriber::start(&cluster, "t", "id").await?;
     other.publish_feed(old)?;
     superuser_gets(old, COMMITS_OF_FEED, "on").await?;
     superuser_gets(old, "SELECT srsubstate FROM pg_subscription_rel", "r").await?;

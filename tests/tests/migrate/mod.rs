@@ -50,18 +50,12 @@ async fn go_back(cluster: &Cluster, source: &Source<'_>, ending: &str) -> Result
     );
     let statement =
         ending.lines().find_map(|line| line.strip_prefix("For the way back, run at the source:"));
-    source.as_superuser("shop", &statement.context("no statement")?.replace("...", &conninfo))?;
-    let slot =
-        here(cluster, "shop", "SELECT slot_name FROM pg_replication_slots WHERE database = 'shop'")
-            .await?;
-    cluster.howdah(&[
-        "edit-config",
-        "--yes",
-        "--set",
-        &format!("slots.{slot}={{type: logical, database: shop, plugin: pgoutput}}"),
-    ])?;
-    wait_for("a copy of the slot", || async { cluster.howdah(&["drill", "switchover", "--yes"]) })
-        .await?;
+    let statement = statement.context("no statement")?.replace("...", &conninfo);
+    wait_for("the subscription", || async { source.as_superuser("shop", &statement) }).await?;
+    wait_for("a usable copy of the slot", || async {
+        cluster.howdah(&["drill", "switchover", "--yes"])
+    })
+    .await?;
     here(cluster, "shop", "UPDATE keyless SET n = n + 1").await?;
     let sums = "SELECT (SELECT (count(*), sum(id)) FROM orders), sum(n) FROM keyless";
     wait_for("the new rows at the source", || async {

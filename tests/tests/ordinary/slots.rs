@@ -34,7 +34,7 @@ async fn output_contains(cluster: &Cluster, args: &[&str], text: &str) -> Result
 async fn adopt_slot(cluster: &Cluster, leader: &Member) -> Result<Subscriber> {
     leader.psql(&subscriber::publication("t"))?;
     leader.psql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")?;
-    let subscriber = Subscriber::start(cluster, "t", "id")?;
+    let subscriber = Subscriber::start(cluster, "t", "id").await?;
     superuser_gets(leader, "SELECT active FROM pg_replication_slots WHERE slot_name = 'cdc'", "t")
         .await?;
     edit_config(cluster, &["--set", &format!("slots={}", subscriber::SLOTS)])?;

@@ -35,7 +35,7 @@ async fn the_heavy_cluster_keeps_its_rows_and_its_way_back() -> Result<()> {
         &format!("{DATA}{WORK}{tablespace}{};", subscriber::publication("t")),
     )?;
     cluster.set(&format!("slots={}", subscriber::SLOTS))?;
-    let subscriber = Subscriber::start(&cluster, "t", "id")?;
+    let subscriber = Subscriber::start(&cluster, "t", "id").await?;
     subscriber::wait_for_copies(&cluster).await?;
     let load = heavy::make_heavy(&cluster, disks.as_mut()).await?;
     let digest = leader(&cluster).await?.psql(DIGEST)?;
