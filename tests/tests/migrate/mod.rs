@@ -125,7 +125,7 @@ async fn refusals_and_a_cancellation_leave_the_source_as_it_was() -> Result<()> 
     let source = Source::start(&cluster, &cluster.test_env)?;
     source.create("shop", include_str!("objects.sql"))?;
     let migrate = || source.migrate(&cluster, "shop");
-    check_refusal(migrate().env("PGPASSWORD", "wrong"), "check the password")?;
+    check_refusal(migrate().env("PGPASSWORD", "wrong"), "the source has rejected the login")?;
     let faults = [
         ("ALTER ROLE admin NOREPLICATION", r#"ALTER ROLE "admin" REPLICATION"#),
         ("ALTER ROLE admin NOBYPASSRLS", r#"ALTER ROLE "admin" BYPASSRLS"#),

@@ -74,8 +74,13 @@ async fn nothing_changes_before_a_failure(cluster: &Cluster) -> Result<()> {
         refusal(apply(cluster, text), part)?;
     }
     ensure!(leader.psql("SELECT count(*) FROM pg_roles WHERE rolname = 'a'")? == "0");
-    let plan = cluster.howdah(&["apply", "--dry-run", &write(cluster, "settings: {ttl: 9}")?])?;
-    ensure!(plan.starts_with("warning: ") && plan.contains("a failover can lose"), "{plan}");
+    for (text, part) in [
+        ("settings: {ttl: 9}", "synchronous_mode_strict: is omitted, and keeps its value"),
+        ("settings: {synchronous_mode: off, synchronous_mode_strict: null}", "a failover can lose"),
+    ] {
+        let plan = cluster.howdah(&["apply", "--dry-run", &write(cluster, text)?])?;
+        ensure!(plan.starts_with("warning: ") && plan.contains(part), "{plan}");
+    }
     Ok(())
 }
 

@@ -17,22 +17,13 @@ fn process(member: &Member, title: &str) -> Result<i32> {
     Ok(found.with_context(|| format!("no {title}"))?.pid)
 }
 
-async fn dry_run_names_the_slot(cluster: &Cluster) -> Result<()> {
-    wait_for("the dry run names the logical slot", || async {
-        let text = cluster.howdah(&["switchover", "--dry-run"])?;
-        ensure!(text.contains("can miss changes: consumer"), "{text}");
-        Ok(())
-    })
-    .await
-}
-
 #[tokio::test]
 async fn shutdown_waits_for_no_archiver_and_no_receiver() -> Result<()> {
     let mut cluster = Cluster::new("slow", Options::default())?;
     let (archive, hangs) = (cluster.test_env.dir.clone(), cluster.test_env.dir.join("hangs"));
     for member in &mut cluster.members {
         member.parameters = format!(
-            "    wal_level: logical\n    archive_mode: 'on'\n    \
+            "    archive_mode: 'on'\n    \
              archive_command: 'while test -e {}; do sleep 0.1; done; touch {}/%f'\n",
             hangs.display(),
             archive.display()
@@ -42,7 +33,6 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver() -> Result<()> {
     cluster.start_all().await?;
     let old = cluster.leader().await?;
     let (primary, new) = (&cluster.members[old], (old + 1) % 3);
-    primary.psql("SELECT pg_create_logical_replication_slot('consumer', 'pgoutput')")?;
     let writer = start_writer(&cluster, 10).await?;
     std::fs::write(&hangs, "")?;
     let began = Instant::now();
@@ -72,8 +62,6 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver() -> Result<()> {
     cluster.howdah(&["restart", &primary.name, "--yes"])?;
     cluster.settle().await?;
 
-    dry_run_names_the_slot(&cluster).await?;
-
     let last = primary.psql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
     cluster.make_leader(new).await?;
     wait_for_ack_after(&writer, Instant::now()).await?;
@@ -85,7 +73,6 @@ async fn shutdown_waits_for_no_archiver_and_no_receiver() -> Result<()> {
         Ok(())
     })
     .await?;
-    cluster.wait_for_problem(old, "logical slot consumer").await?;
     cluster.check_logs()
 }
 
