@@ -101,7 +101,7 @@ async fn a_server_starts_although_its_certificate_is_missing_and_its_socket_is_c
 #[tokio::test]
 async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result<()> {
     let mut cluster = Cluster::new("foreign-ca", Options::default())?;
-    cluster.members[2].parameters = "  basebackup: {max-rate: 8M}\n".into();
+    cluster.members[2].parameters = "  basebackup: {max-rate: 4M}\n".into();
     cluster.configure()?;
     cluster.start_all().await?;
     ensure!(cluster.members.iter().all(|it| it.copies() <= 1), "a first copy was repeated");
@@ -123,9 +123,11 @@ async fn a_foreign_ca_an_override_and_a_copy_that_hangs_are_survived() -> Result
 
     let reinit = || cluster.howdah_command(&["reinit", "--yes", "n3"]);
     let _first = howdah_tests::process::KillOnDrop(reinit().spawn()?);
+    // A session that is stopped while it begins the backup can hold the locks of the WAL, which stops the whole server.
     let sender = wait_for("a copy", || async {
         let pid = leader.psql(
-            "SELECT active_pid FROM pg_replication_slots WHERE slot_name ~ '^copy_for_howdah'",
+            "SELECT pid FROM pg_replication_slots JOIN pg_stat_activity ON pid = active_pid \
+             WHERE slot_name ~ '^copy_for_howdah' AND state = 'idle' AND query !~ 'create_physical|backup'",
         )?;
         pid.parse().context("none is running")
     })
